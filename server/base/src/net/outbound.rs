@@ -132,7 +132,7 @@ fn proxy_for(url: &Uri, variable: impl Fn(&str) -> Option<String>) -> Result<Opt
     let port = format!(":{}", url.port_u16().unwrap_or(default_port));
     let hosts: Vec<&str> = excluded.split([',', ' ']).map(|host| host.strip_suffix(&port).unwrap_or(host)).collect();
     // Only the exclusions of this matcher count, so that a wrong proxy stops no direct request.
-    let is_excluded = Matcher::builder().all("proxy").no(hosts.join(",")).build().intercept(url).is_none();
+    let is_excluded = Matcher::builder().all("proxy").no(hosts.join(",")).build_lossy().intercept(url).is_none();
     if is_excluded || is_local(url.host().unwrap_or_default(), variable("KUBERNETES_SERVICE_HOST").as_deref()) {
         return Ok(None);
     }

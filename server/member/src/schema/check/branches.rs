@@ -5,6 +5,7 @@
 //! - Only exact fits count against `oneOf`. So `40` is not refused for being both a number and a string.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 
 use super::assertions::CANNOT_JUDGE_SEALED;
 use super::{Evaluation, Fit, Validity, Violation};
@@ -114,7 +115,6 @@ impl Evaluation<'_> {
     }
 
     /// Of branches that all fail, this reports the only one for the value's type and tag, or else the one that fails deepest.
-    /// Branches that fail alike count as one.
     fn report_branches(&mut self, parts: &[SubschemaId], keyword: &str, value: &Value) -> Validity {
         if !self.is_reporting {
             return Ok(Fit::WrongType);
@@ -136,11 +136,12 @@ impl Evaluation<'_> {
             return Ok(Fit::WrongType);
         }
         let level = |violations: &[Violation]| violations.iter().map(|violation| violation.level).max();
-        let is_only = branches.windows(2).all(|pair| said(&pair[0]).eq(said(&pair[1])));
-        let deepest = branches.into_iter().min_by_key(|violations| (Reverse(level(violations)), violations.len()));
+        let is_only = branches.len() == 1;
+        let deepest = branches.iter().min_by_key(|violations| (Reverse(level(violations)), violations.len()));
         if let Some(violations) = deepest.filter(|violations| is_only || level(violations) > Some(self.level)) {
-            self.violations.extend(violations);
+            self.violations.extend_from_slice(violations);
         } else {
+            self.violations.extend(of_all(&branches));
             self.report(value, || {
                 format!("the value is not valid under any of the schemas listed in the '{keyword}' keyword")
             })?;
@@ -149,8 +150,15 @@ impl Evaluation<'_> {
     }
 }
 
-fn said(violations: &[Violation]) -> impl Iterator<Item = (&String, &String)> {
-    violations.iter().map(|violation| (&violation.place, &violation.text))
+/// The violations that each branch has, such as a mistyped name.
+fn of_all(branches: &[Vec<Violation>]) -> Vec<Violation> {
+    let Some((first, others)) = branches.split_first() else { return Vec::new() };
+    let mut common = first.clone();
+    for other in others {
+        let known: HashSet<_> = other.iter().map(|it| (&it.place, &it.text)).collect();
+        common.retain(|it| known.contains(&(&it.place, &it.text)));
+    }
+    common
 }
 
 /// One violation that names the tags of all branches, if they have them in the same field.

@@ -192,5 +192,9 @@ fn a_fault_counts_if_it_is_new_or_its_key_is_written() {
     ]});
     let stored = [("/c/a", "1"), ("/c/b", "1")];
     assert_eq!(new_faults(&either, &stored, &[("/c/n", Some("1"))]), []);
-    assert_eq!(keys_of(&new_faults(&either, &stored, &[("/c/typo", Some("1"))])), ["/c"]);
+    assert_eq!(keys_of(&new_faults(&either, &stored, &[("/c/typo", Some("1"))])), ["/c/typo", "/c"]);
+    // The old fault of the union stays the same, whichever names it has.
+    let with_typo = [("/c/a", "1"), ("/c/b", "1"), ("/c/typo", "1")];
+    assert_eq!(new_faults(&either, &with_typo, &[("/c/typo", None)]), []);
+    assert_eq!(new_faults(&either, &with_typo[2..], &[("/c/a", Some("1"))]), []);
 }
