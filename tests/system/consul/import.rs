@@ -9,6 +9,8 @@ use quorate_tests::cluster::Cluster;
 use quorate_tests::consul::{self, Reference};
 use quorate_tests::web::Web;
 use serde_json::{Value as Json, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
 
 use crate::migration::{assert_ends, begins_as_shown, guide, shell};
 
@@ -297,4 +299,22 @@ async fn named_ports_are_copied() {
     send(&Web::new(source.consul(0)), "PUT /v1/catalog/register", &entry).await;
     assert_ends(&import(&cluster, &format!("--from {} --services", source.consul(0))).await, 0, "");
     assert_eq!(Web::new(cluster.consul(0)).ok("GET /v1/catalog/service/web", "").await[0]["ServicePorts"], ports);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failure_behind_a_proxy_names_it() {
+    let cluster = Cluster::start(1).await;
+    for answer in ["403 Forbidden", "407 Login", "502 Bad Gateway"] {
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let variable = format!("HTTP_PROXY=http://ann:secret@{} NO_PROXY= no_proxy=", proxy.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut stream = BufReader::new(proxy.accept().await.unwrap().0);
+            let mut line = String::new();
+            while stream.read_line(&mut line).await.unwrap() > "\r\n".len() {}
+            stream.write_all(format!("HTTP/1.1 {answer}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await.unwrap();
+        });
+        let command = format!("{variable} quorate import consul --from http://consul.test:8500");
+        let (code, said) = shell(&cluster, cluster.dir(), &command).await;
+        assert!(code != 0 && said.contains("NO_PROXY") && !said.contains("secret"), "{answer}: {said}");
+    }
 }

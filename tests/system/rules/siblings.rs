@@ -54,8 +54,11 @@ async fn each_door_refuses_the_put_and_the_delete_that_an_import_would_refuse() 
         }
     }
     assert!(etcd.put("/c/db/port", "x", None).await.unwrap_err().to_string().contains("integer"));
-    let leased = PutOptions::new().with_ignore_value().with_lease(etcd.lease_grant(600, None).await.unwrap().id());
-    assert!(etcd.put("/c/name", "", Some(leased)).await.unwrap_err().to_string().contains("required"));
+    let leased = PutOptions::new().with_lease(etcd.lease_grant(600, None).await.unwrap().id());
+    let refusal = etcd.put("/c/name", "", Some(leased.clone().with_ignore_value())).await.unwrap_err();
+    assert!(refusal.to_string().contains("a key with a lease does not count"), "{refusal}");
+    let switch = [TxnOp::put("/c/db/kind", "sqlite", None), TxnOp::put("/c/db/path", "/data", Some(leased))];
+    assert!(etcd.txn(Txn::new().and_then(switch)).await.unwrap_err().to_string().contains("required"));
     let prefix = || Some(DeleteOptions::new().with_prefix());
     for (key, options) in [("/c/name", None), ("/c/db/", prefix())] {
         assert!(etcd.delete(key, options).await.unwrap_err().to_string().contains("required"), "{key}");

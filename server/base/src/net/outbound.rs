@@ -79,6 +79,11 @@ pub async fn send(
     send_with(Client::builder(), request, tls, limits).await
 }
 
+/// With `http://`, an answer may then be that of the proxy.
+pub fn has_proxy(url: &Uri) -> bool {
+    proxy_for(url, |name| std::env::var(name).ok()).is_ok_and(|proxy| proxy.is_some())
+}
+
 /// Tests give `builder` the addresses of their names.
 async fn send_with(
     builder: ClientBuilder,

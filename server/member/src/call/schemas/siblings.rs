@@ -47,6 +47,8 @@ struct Siblings {
     changes: Values,
     /// The sender may read the whole directory.
     is_readable: bool,
+    /// The changes are those that remain after the end of their leases.
+    is_after_leases: bool,
 }
 
 impl Call {
@@ -86,7 +88,10 @@ impl Call {
         let mut faults = Vec::new();
         for (rule, siblings, findings) in checked.await? {
             if let Some(fault) = self.first_shown(findings).await? {
-                faults.push((rule, if siblings.is_readable { fault } else { siblings.hidden_fault() }));
+                let fault = if siblings.is_readable { fault } else { siblings.hidden_fault() };
+                let when =
+                    if siblings.is_after_leases { " (a key with a lease does not count, because it ends)" } else { "" };
+                faults.push((rule, fault + when));
             }
         }
         Ok(faults)
@@ -102,12 +107,12 @@ impl Call {
             let all_changes = view.changes_of(&envelope, now_ms)?;
             let (mut subjects, mut room, mut allowance) = (Vec::new(), DOCUMENT_BYTES_MAX, Allowance::default());
             for (rule, schema) in &schemas {
-                let (mut changes, mut ending) = (Values::new(), Values::new());
+                let (mut changes, mut lasting) = (Values::new(), Values::new());
                 for change in
                     all_changes.iter().filter(|it| covers(&rule.path, it.key.as_bytes())).take(DOCUMENT_KEYS_MAX + 1)
                 {
                     changes.extend(configuration_change(view, change)?);
-                    ending.extend(ending_key(view, change)?.map(|key| (key, None)));
+                    lasting.extend(lasting_change(view, change)?);
                 }
                 // By the verdict on its own value, a sender who may only write could guess the values of other keys.
                 for (key, _) in changes.iter().filter(|(_, value)| value.is_some()) {
@@ -116,8 +121,8 @@ impl Call {
                     }
                 }
                 // The tree must fit now, and after the end of the new leases.
-                let later = (!ending.is_empty()).then(|| changes.clone().into_iter().chain(ending).collect());
-                for changes in std::iter::once(changes).chain(later) {
+                let later = (lasting != changes).then_some((lasting, true));
+                for (changes, is_after_leases) in std::iter::once((changes, false)).chain(later) {
                     let Some(directory) = deciding_directory(view, schema, &rule.path, &changes, &mut allowance)?
                     else {
                         continue;
@@ -127,7 +132,8 @@ impl Call {
                         stored.extend(lasting_value(view, above)?.map(|value| (directory.slice_ref(above), value)));
                     }
                     let is_readable = sender.has(view, &Needs::Keys(span_of(&directory)))?;
-                    subjects.push((rule.clone(), Siblings { directory, stored, changes, is_readable }));
+                    subjects
+                        .push((rule.clone(), Siblings { directory, stored, changes, is_readable, is_after_leases }));
                 }
             }
             Ok(subjects)
@@ -244,10 +250,12 @@ fn configuration_change(view: &StoreView<'_>, change: &Change) -> Result<Option<
     })
 }
 
-/// The key of a change that gives a lease to a lasting key.
-fn ending_key(view: &StoreView<'_>, change: &Change) -> Result<Option<Bytes>, ReadError> {
-    let gets_lease = matches!(&change.kind, ChangeKind::Put { meta, .. } if meta.lease.is_some());
-    Ok((gets_lease && lasting_value(view, change.key.as_bytes())?.is_some()).then(|| change.key.to_bytes()))
+/// What remains of a change after the end of its lease.
+fn lasting_change(view: &StoreView<'_>, change: &Change) -> Result<Option<(Bytes, Option<Bytes>)>, ReadError> {
+    if matches!(&change.kind, ChangeKind::Put { meta, .. } if meta.lease.is_some()) {
+        return Ok(lasting_value(view, change.key.as_bytes())?.map(|_| (change.key.to_bytes(), None)));
+    }
+    configuration_change(view, change)
 }
 
 /// The directory that has all changes, and all keys that may decide about them. `None` without changes.

@@ -121,7 +121,8 @@ impl Evaluation<'_> {
         }
         let (start, mut branches) = (self.violations.len(), Vec::new());
         for part in parts {
-            if self.branch(*part, value)? == Fit::Wrong {
+            // A nested union fails with the wrong type, also if it is one of objects.
+            if self.branch(*part, value)? == Fit::Wrong || value.members().is_some() && self.takes_object(*part) {
                 let checked = self.subschema(*part, value);
                 branches.push(self.violations.split_off(start));
                 checked?;

@@ -146,7 +146,7 @@ impl<'c> Evaluation<'c> {
         Ok(true)
     }
 
-    fn takes_object(&self, id: SubschemaId) -> bool {
+    pub(super) fn takes_object(&self, id: SubschemaId) -> bool {
         let subschema = &self.graph.subschemas[id];
         if subschema.named == JsonTypes::NONE { subschema.implied } else { subschema.named }.meets(JsonTypes::OBJECT)
     }

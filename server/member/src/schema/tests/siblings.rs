@@ -70,9 +70,14 @@ fn a_refusal_of_a_union_names_the_tags_or_the_fault_of_all_variants() {
     for variant in ["Sqlite", "Pg"] {
         schema["$defs"][variant]["additionalProperties"] = false.into();
     }
-    assert_eq!(judge(&schema, "/c", "", "/db/kind=mysql"), "/c/db/kind: the value is not \"sqlite\" or \"pg\"");
-    for stored in ["", "/db/kind=pg"] {
-        assert!(judge(&schema, "/c", stored, "/db/prot=1").contains("'prot' was unexpected"), "{stored}");
+    let mut optional = schema.clone();
+    optional["properties"]["db"] = json!({"anyOf": [schema["properties"]["db"], {"type": "null"}]});
+    for schema in [schema, optional] {
+        assert_eq!(judge(&schema, "/c", "", "/db/kind=mysql"), "/c/db/kind: the value is not \"sqlite\" or \"pg\"");
+        assert!(judge(&schema, "/c", "/db/kind=pg", "/db/port=x").contains("integer"));
+        for stored in ["", "/db/kind=pg"] {
+            assert!(judge(&schema, "/c", stored, "/db/prot=1").contains("'prot' was unexpected"), "{stored}");
+        }
     }
 }
 

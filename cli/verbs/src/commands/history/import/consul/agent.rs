@@ -73,7 +73,7 @@ impl Agent {
     /// Reads a list or a map. `path` is the part after `/v1/`. Consul answers 404 for an empty list of keys.
     pub async fn get<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T, Failure> {
         let (head, body) = self.exchange(path).await?.into_parts();
-        let (said, at) = (|| short_value(body.trim_ascii()), format!("Consul at {}", self.server));
+        let (said, at) = (|| short_value(body.trim_ascii()), self.name());
         let is_cut = head.headers.get("x-consul-results-filtered-by-acls").is_some_and(|value| value == "true");
         match head.status {
             _ if is_cut => Err(Failure::Denied(format!("{at} hides a part of /v1/{path}; {NEEDS_TOKEN}"))),
@@ -114,6 +114,16 @@ impl Agent {
         }
     }
 
+    fn url(&self, path: &str) -> String {
+        format!("{}://{}/v1/{path}", if self.tls.is_some() { "https" } else { "http" }, self.server)
+    }
+
+    /// The sender of an answer or a failure.
+    fn name(&self) -> String {
+        let has_proxy = self.url("").parse().is_ok_and(|url| outbound::has_proxy(&url));
+        format!("Consul at {}{}", self.server, if has_proxy { " or its proxy (NO_PROXY avoids that)" } else { "" })
+    }
+
     fn not_consul(&self, cause: &str) -> Failure {
         Failure::Failed(format!("{}: {cause}; check that --from names Consul's HTTP port", self.server))
     }
@@ -121,8 +131,7 @@ impl Agent {
     async fn exchange(&self, path: &str) -> Result<Response<Bytes>, Failure> {
         let tls = self.tls.as_ref().map(Tls::for_http_client).transpose();
         let tls = tls.map_err(|error| Failure::Usage(error.to_string()))?;
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        let mut request = Request::get(format!("{scheme}://{}/v1/{path}", self.server));
+        let mut request = Request::get(self.url(path));
         if let Some(token) = &self.token {
             request = request.header("x-consul-token", token);
         }
@@ -133,7 +142,7 @@ impl Agent {
             SendFailure::Unreachable { cause, .. } | SendFailure::Broken { cause, .. } => self.unreachable(&cause),
             SendFailure::Proxy { .. } => Failure::Unavailable(failure.to_string()),
             SendFailure::Untrusted { cause, .. } => self.unreachable(&Tls::explain(cause)),
-            SendFailure::Silent { .. } => Failure::Unavailable(format!("Consul at {}: {NO_ANSWER}", self.server)),
+            SendFailure::Silent { .. } => Failure::Unavailable(format!("{}: {NO_ANSWER}", self.name())),
             SendFailure::TooLarge { .. } => too_large(&format!("the answer of Consul at {}", self.server)),
         })
     }
@@ -150,7 +159,7 @@ impl Agent {
             None => "check --from, and that Consul accepts the certificate of --from-cert",
         };
         let cause = text.split(';').next().unwrap_or_default();
-        Failure::Unavailable(format!("Consul at {}: {cause}; {advice}", self.server))
+        Failure::Unavailable(format!("{}: {cause}; {advice}", self.name()))
     }
 }
 
