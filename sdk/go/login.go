@@ -91,8 +91,8 @@ func (l *login) readFile() error {
 	if !utf8.Valid(content) {
 		return invalid("%s has another encoding; save it as UTF-8", l.file)
 	}
-	line, _, _ := strings.Cut(string(content), "\n")
-	if line = strings.TrimSuffix(line, "\r"); l.user == "" {
+	line, _, _ := strings.Cut(strings.ReplaceAll(string(content), "\r", "\n"), "\n")
+	if l.user == "" {
 		line = strings.TrimSpace(line)
 	}
 	if line == "" || l.user == "" && !isToken(line) {

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_base::config::{Config, Start};
-use quorate_base::files::read_named_text;
+use quorate_base::files::read_first_line;
 use quorate_base::tls::plain::is_reachable;
 use quorate_consensus::data_dir::{DataDir, Mark};
 use quorate_member::access::hash_new_password;
@@ -88,8 +88,7 @@ fn password_text(config: &Config) -> Result<Option<String>, StartError> {
 }
 
 fn first_line(config: &Config, file: &Path) -> Result<String, StartError> {
-    let text = read_named_text(file).map_err(|error| unusable(config, &error.to_string()))?;
-    let password = text.split(['\r', '\n']).next().filter(|line| !line.is_empty()).map(str::to_owned);
+    let password = read_first_line(file).map_err(|error| unusable(config, &error.to_string()))?;
     password.ok_or_else(|| unusable(config, "its first line is empty"))
 }
 

@@ -7,7 +7,7 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Stdin};
 use std::path::Path;
 
-use quorate_base::files::{NAMED_BYTES_MAX, read_named_text};
+use quorate_base::files::{NAMED_BYTES_MAX, read_first_line};
 use rustix::termios::{LocalModes, OptionalActions, QueueSelector, Termios, tcflush, tcgetattr, tcsetattr};
 
 use crate::failure::Failure;
@@ -74,11 +74,8 @@ pub fn confirm(question: &str, no_terminal: &str, is_yes: impl FnOnce(&str) -> b
 /// Reads the first line of a file.
 pub fn from_file(path: &Path) -> Result<String, Failure> {
     let cannot = |error: &io::Error| Failure::io(&format!("cannot read {}", path.display()), error);
-    let text = read_named_text(path).map_err(|error| cannot(&error))?;
-    match text.split(['\r', '\n']).next().filter(|line| !line.is_empty()) {
-        Some(password) => Ok(password.to_owned()),
-        None => Err(Failure::Usage(format!("{} has no password in its first line", path.display()))),
-    }
+    let password = read_first_line(path).map_err(|error| cannot(&error))?;
+    password.ok_or_else(|| Failure::Usage(format!("{} has no password in its first line", path.display())))
 }
 
 fn read_line(stdin: &Stdin) -> io::Result<String> {

@@ -36,9 +36,10 @@ def test_the_timeout_is_read_as_by_the_command_line() -> None:
             settings(TIMEOUT=text)
 
 
-def test_credentials_are_read_as_by_the_command_line(tmp_path: Path) -> None:
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
+def test_credentials_are_read_as_by_the_command_line(tmp_path: Path, line_end: str) -> None:
     file = tmp_path / "secret"
-    file.write_bytes("\ufefffrom file \r\nrest".encode())
+    file.write_bytes(f"\ufefffrom file {line_end}rest".encode())
     assert login(settings(USER="a:b:c")) == ("a", "b:c")
     assert login(settings(USER="a:b", PASSWORD="p \r\n")) == ("a:b", "p ")
     assert login(settings(USER="a", PASSWORD="p", PASSWORD_FILE=str(file))) == ("a", "from file ")

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::Client;
 use quorate_base::config::{HttpAccess, Networks};
-use quorate_base::files::read_named_text;
+use quorate_base::files::read_first_line;
 use quorate_services::HostName;
 use tokio::net::{UdpSocket, lookup_host};
 
@@ -137,8 +137,8 @@ async fn address_towards(endpoint: &str) -> Option<IpAddr> {
 }
 
 pub(crate) fn read_token(file: &Path) -> Result<String, String> {
-    let text = read_named_text(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    let token = text.split(['\r', '\n']).next().unwrap_or_default().trim();
+    let line = read_first_line(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let token = line.as_deref().unwrap_or_default().trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(format!("{} has no token in its first line", file.display()));
     }

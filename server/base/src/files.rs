@@ -33,6 +33,12 @@ pub fn read_named_text(path: &Path) -> io::Result<String> {
     Ok(text.into_owned())
 }
 
+/// The first line of a file with a password or a token. `None`: it is empty.
+pub fn read_first_line(path: &Path) -> io::Result<Option<String>> {
+    let text = read_named_text(path)?;
+    Ok(text.split(['\r', '\n']).next().filter(|line| !line.is_empty()).map(str::to_owned))
+}
+
 /// Reads a small file. `None`: it does not exist.
 pub fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {

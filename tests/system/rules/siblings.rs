@@ -91,6 +91,18 @@ async fn each_door_refuses_the_put_and_the_delete_that_an_import_would_refuse() 
 }
 
 #[tokio::test]
+async fn a_lease_for_a_required_key_is_refused_in_a_directory_that_nearly_fills_a_document() {
+    let (operator, _zookeeper, _consul) = start().await;
+    let mut etcd = etcd_client::Client::connect(operator.cluster.endpoints(), None).await.unwrap();
+    // A document has at most 8 MiB.
+    for number in 0..6 {
+        etcd.put(format!("/c/large-{number}"), "x".repeat(1 << 20), None).await.unwrap();
+    }
+    build_key_by_key(&operator);
+    assert!(operator.expect(11, "put /c/name shop --ttl 1h").contains("a key with a lease does not count"));
+}
+
+#[tokio::test]
 async fn leases_locks_overrides_and_warnings_pass_a_required_key() {
     let operator = Operator::of(Cluster::start(1).await).await;
     build_key_by_key(&operator);

@@ -90,7 +90,7 @@ class Secret:
         secret = self.value.rstrip("\r\n")
         if self.file:
             try:
-                secret = _read(self.file, f"{self.what} file").decode().partition("\n")[0].rstrip("\r")
+                secret = _read(self.file, f"{self.what} file").decode().replace("\r", "\n").partition("\n")[0]
             except UnicodeDecodeError:
                 raise InvalidArgument(f"the {self.what} file {self.file} is not UTF-8") from None
             if not secret:

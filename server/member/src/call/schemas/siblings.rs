@@ -111,8 +111,10 @@ impl Call {
                 for change in
                     all_changes.iter().filter(|it| covers(&rule.path, it.key.as_bytes())).take(DOCUMENT_KEYS_MAX + 1)
                 {
-                    changes.extend(configuration_change(view, change)?);
-                    lasting.extend(lasting_change(view, change)?);
+                    let now = configuration_change(view, change)?;
+                    let has_lease = matches!(&change.kind, ChangeKind::Put { meta, .. } if meta.lease.is_some());
+                    lasting.extend(if has_lease { deletion(view, &change.key)? } else { now.clone() });
+                    changes.extend(now);
                 }
                 // By the verdict on its own value, a sender who may only write could guess the values of other keys.
                 for (key, _) in changes.iter().filter(|(_, value)| value.is_some()) {
@@ -122,12 +124,17 @@ impl Call {
                 }
                 // The tree must fit now, and after the end of the new leases.
                 let later = (lasting != changes).then_some((lasting, true));
+                // Both checks may read the same directory, so each gets the whole room.
+                let room_of_rule = room;
                 for (changes, is_after_leases) in std::iter::once((changes, false)).chain(later) {
                     let Some(directory) = deciding_directory(view, schema, &rule.path, &changes, &mut allowance)?
                     else {
                         continue;
                     };
-                    let Some(mut stored) = document(view, &directory, &mut room)? else { continue };
+                    let mut left = room_of_rule;
+                    let stored = document(view, &directory, &mut left)?;
+                    room = room.min(left);
+                    let Some(mut stored) = stored else { continue };
                     for above in paths_above(&directory).filter(|above| covers(&rule.path, above)) {
                         stored.extend(lasting_value(view, above)?.map(|value| (directory.slice_ref(above), value)));
                     }
@@ -246,16 +253,13 @@ fn configuration_change(view: &StoreView<'_>, change: &Change) -> Result<Option<
         ChangeKind::Put { meta, .. } if meta.lease.is_some_and(|lease| is_contender(&change.key, lease)) => None,
         ChangeKind::Put { value, .. } if in_use::has_form_of_job_record(&key, value) => None,
         ChangeKind::Put { value, .. } => Some((key, Some(value.clone()))),
-        ChangeKind::Delete { .. } => lasting_value(view, &key)?.map(|_| (key, None)),
+        ChangeKind::Delete { .. } => deletion(view, &change.key)?,
     })
 }
 
-/// What remains of a change after the end of its lease.
-fn lasting_change(view: &StoreView<'_>, change: &Change) -> Result<Option<(Bytes, Option<Bytes>)>, ReadError> {
-    if matches!(&change.kind, ChangeKind::Put { meta, .. } if meta.lease.is_some()) {
-        return Ok(lasting_value(view, change.key.as_bytes())?.map(|_| (change.key.to_bytes(), None)));
-    }
-    configuration_change(view, change)
+/// `None` if the key is missing, or has a lease.
+fn deletion(view: &StoreView<'_>, key: &Key) -> Result<Option<(Bytes, Option<Bytes>)>, ReadError> {
+    Ok(lasting_value(view, key.as_bytes())?.map(|_| (key.to_bytes(), None)))
 }
 
 /// The directory that has all changes, and all keys that may decide about them. `None` without changes.

@@ -125,7 +125,7 @@ impl Agent {
     }
 
     fn not_consul(&self, cause: &str) -> Failure {
-        Failure::Failed(format!("{}: {cause}; check that --from names Consul's HTTP port", self.server))
+        Failure::Failed(format!("{}: {cause}; check that --from names Consul's HTTP port", self.name()))
     }
 
     async fn exchange(&self, path: &str) -> Result<Response<Bytes>, Failure> {
