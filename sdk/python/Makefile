@@ -11,14 +11,15 @@ export PYTHONPYCACHEPREFIX := $(OUT)/pycache
 export RUFF_CACHE_DIR := $(OUT)/ruff
 export MYPY_CACHE_DIR := $(OUT)/mypy
 
-PINS := tools/requirements.txt tools/frameworks.txt examples/greeter/requirements.txt examples/orders/requirements.txt
+PINS := tools/requirements.txt tools/frameworks.txt bench/requirements.txt \
+	examples/greeter/requirements.txt examples/orders/requirements.txt
 # The pins are part of the path, so new ones install the tools again.
 TOOLS := $(OUT)/tools-$(shell { $(PYTHON) --version; cat $(PINS) tools/oldest.txt; } | cksum | cut -d' ' -f1)
 READY := $(TOOLS)/ready
 RUN := PYTHONPATH=$(CURDIR)/src $(TOOLS)/bin/python
 WHEEL := $(RUN) -c 'import sys, flit_core.buildapi as flit; print(flit.build_wheel(sys.argv[1]))'
 
-.PHONY: verify generate format test adapter application package test-install test-manual bench
+.PHONY: verify generate format test adapter application package test-install test-manual bench-driver
 
 verify: $(READY)
 	rm -rf $(OUT)/generated && sh tools/generate.sh $(OUT)/generated && $(RUN) tools/make_plain.py $(OUT)/generated
@@ -83,8 +84,15 @@ test-install: package
 test-manual: $(READY)
 	OUT=$(OUT) TOOLS=$(TOOLS) ../../scripts/previous-manual python
 
-bench: $(READY)
-	$(RUN) tools/bench.py
+# The driver runs with bytecode, as an installed package does. `-E` keeps the caller's variables from turning that off.
+DRIVER_SRC := $(OUT)/bench-driver-src
+DRIVER_PYTHON := $(TOOLS)/bin/python -E -X pycache_prefix=$(PYTHONPYCACHEPREFIX)
+
+bench-driver: $(READY)
+	rm -rf $(DRIVER_SRC) && mkdir $(DRIVER_SRC) && cp -rp src/quorate bench/*.py $(DRIVER_SRC)
+	cd $(DRIVER_SRC) && $(DRIVER_PYTHON) -m compileall -q . && $(DRIVER_PYTHON) -c 'import driver, kazoo_client, quorate_client'
+	printf '#!/bin/sh\nexec %s %s "$$@"\n' '$(DRIVER_PYTHON)' $(DRIVER_SRC)/driver.py >$(OUT)/bench-driver
+	chmod +x $(OUT)/bench-driver
 
 $(READY):
 	rm -rf $(TOOLS) && $(PYTHON) -m venv $(TOOLS)
