@@ -24,7 +24,7 @@ GEN_GO := $(OUT)/tools/google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11/pro
 GEN_GRPC := $(OUT)/tools/google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2/protoc-gen-go-grpc
 STATICCHECK := $(OUT)/tools/honnef.co/go/tools/cmd/staticcheck@v0.7.0/staticcheck
 
-.PHONY: verify generate fresh-stubs test adapter package application test-install test-manual bench
+.PHONY: verify generate fresh-stubs test adapter package application test-install test-manual bench-driver
 
 verify: fresh-stubs $(STATICCHECK)
 	@diff -r $(OUT)/stubs/$(STUBS) $(STUBS) || { echo "the stubs are stale; run make -C sdk/go generate"; exit 1; }
@@ -32,6 +32,7 @@ verify: fresh-stubs $(STATICCHECK)
 		|| { echo "run gofmt -w on: $$files"; exit 1; }
 	for module in $(MODULES); do \
 		(cd $$module && go mod tidy -diff && go vet ./... && $(STATICCHECK) -checks all ./...) || exit; done
+	cd internal/bench && export GOFLAGS='$(PLAIN)' && go mod tidy -diff && go vet ./... && $(STATICCHECK) -checks all ./...
 	for system in windows darwin; do for module in . quorategocron quorateotel; do \
 		GOOS=$$system GOFLAGS='$(PLAIN)' go vet -C $$module ./... || exit; done; done
 
@@ -66,7 +67,7 @@ adapter:
 package:
 	rm -rf $(OUT)/package $(OUT)/dist && mkdir -p $(OUT)/package/quorate-go $(OUT)/dist
 	cp -R *.go go.mod go.sum LICENSE README.md examples internal quorategocron quoratekoanf quorateotel quoratetest $(OUT)/package/quorate-go
-	tar -czf $(ARCHIVE) --exclude tables_test.go --exclude decode_test.go -C $(OUT)/package quorate-go
+	tar -czf $(ARCHIVE) --exclude tables_test.go --exclude decode_test.go --exclude internal/bench -C $(OUT)/package quorate-go
 
 # Builds the examples in separate modules, from the archive. Go's build cache goes by contents, and skips what is unchanged.
 application: package
@@ -83,5 +84,7 @@ test-install: package $(GEN_GO)
 test-manual:
 	../../scripts/previous-manual go
 
-bench:
-	GOFLAGS='$(PLAIN)' go run ./internal/bench
+bench-driver:
+	for client in quorate etcd; do \
+		GOFLAGS='$(PLAIN)' go build -C internal/bench -o $(abspath $(OUT))/bench-driver-$$client ./$$client || exit; done
+	cp internal/bench/bench-driver $(OUT)/bench-driver
