@@ -8,18 +8,17 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any
 
 from google.protobuf.message import Message
 
-from quorate._calls import ATTEMPT_PART, PAUSE_MAX_S, SILENCE_S, Call, Caller
+from quorate._calls import PAUSE_MAX_S, SILENCE_S, Call, Caller
 from quorate._connection import Connection, Metadata, Method
+from quorate._direct import Direct
 from quorate._errors import (
     Failure,
-    Happened,
     InvalidArgument,
     Kind,
     LeaseLost,
@@ -27,13 +26,15 @@ from quorate._errors import (
     LockLost,
     QuorateError,
 )
+from quorate._fork import gate
 from quorate._holds import Grip, Hold, Share
 from quorate._io import ASYNC, Io, Signal, entropy, log
 from quorate._leases import KEEP_ALIVE, Keeper, KeptLease, Moment, level_of
 from quorate._scopes import Scope, enclosing
-from quorate._streams import Stream, read_error
+from quorate._streams import Stream
 from quorate._traces import ClaimTrace
 from quorate._types import to_millis, to_text
+from quorate._waiting import MONITOR_AFTER_S, Waiting
 from quorate._watches import Watches
 from quorate._wire.election_pb2 import (
     CampaignRequest,
@@ -47,12 +48,6 @@ _ACQUIRE = Method("Lock/Acquire", AcquireResponse)
 _RELEASE = Method("Lock/Release", ReleaseResponse)
 _CAMPAIGN = Method("Election/Campaign", CampaignResponse)
 _RESIGN = Method("Election/Resign", ResignResponse)
-# The member ends a limited wait itself. Its answer may come this much later.
-_ANSWER_SLACK_S = 1.0
-# A wait shorter than this needs no stream that shows whether its member is alive.
-_MONITOR_AFTER_S = 0.2
-# A free lock is granted within this time, so a fork waits no longer for an answer.
-_GRANT_WITHIN_S = 0.05
 _OWNER_BYTES = 256
 
 
@@ -106,10 +101,10 @@ class Claim:
         modes = {self.mode, *(each.mode for each in rivals)}
         return EXCLUSIVE in modes or len(modes) > 1 or 0 < getattr(self.request, "permits", 0) <= len(rivals)
 
-    async def ask(self, connection: Connection, metadata: Metadata) -> Any:
-        """Sends no deadline, because a deadline at a live member would cost the position in the queue."""
+    async def ask(self, io: Io, connection: Connection, metadata: Metadata, timeout: float | None) -> Any:
+        """`timeout` must not end before the wait, because a deadline at a live member costs the position."""
         method: Method[Any] = _ACQUIRE if isinstance(self.request, AcquireRequest) else _CAMPAIGN
-        return await connection.send(ASYNC, method, self.request, metadata + self.trace.header, None)
+        return await connection.send(io, method, self.request, metadata + self.trace.header, timeout)
 
     async def release(self, caller: Caller, token: int) -> bool:
         """Returns False if it is certain that there was nothing to release."""
@@ -156,6 +151,7 @@ class Claims:
         # The reentrant holds by identity. The value is None while the first claim waits.
         self._reentrant: dict[object, Hold | None] = {}
         self._reentrant_changed = Signal()
+        self.direct = Direct(self)
 
     async def take(self, io: Io, claim: Claim, wait: float | None) -> Grip:
         """Runs in the caller's thread or task."""
@@ -168,6 +164,9 @@ class Claims:
                 "pass the guard on, or take a lock with reentrant=True each time"
             )
         with claim.trace.waiting():
+            # The end of a session must cancel the wait, which only the loop can do. Under gevent, no call blocks.
+            if io.blocks and not (claim.owner or claim.session or gate.cooperative):
+                return await self.direct.acquire(claim, wait)
             opening: Coroutine[Any, Any, Grip] = self._join(claim, wait) if claim.owner else self.acquire(claim, wait)
             return await self.caller.runtime.open(io, opening)
 
@@ -189,9 +188,11 @@ class Claims:
         return Share(hold)
 
     async def acquire(self, claim: Claim, wait: float | None) -> Hold:
-        asked = Moment()
-        waiting = _Waiting(self, claim, wait)
-        delay_id = 0
+        return await self.finish(Waiting(self, claim, wait))
+
+    async def finish(self, waiting: Waiting) -> Hold:
+        """Makes the remaining attempts of a wait, and the hold."""
+        claim, asked, delay_id = waiting.claim, waiting.asked, 0
         try:
             with self.caller.delaying_forks(waiting.is_behind):
                 grant = await waiting.run()
@@ -209,10 +210,12 @@ class Claims:
             if waiting.may_exist:
                 self.caller.runtime.clean_up(claim.withdraw(self.caller))
             raise
-        return Hold(self, claim, grant, lease, delay_id)
+        hold = Hold(self, claim, grant, lease, delay_id)
+        hold.start()
+        return hold
 
-    def begin_monitor(self, connection: Connection) -> None:
-        waits, task = self._monitors.get(connection) or (0, self.caller.runtime.spawn(self._monitor(connection)))
+    def begin_monitor(self, connection: Connection, after: float) -> None:
+        waits, task = self._monitors.get(connection) or (0, self.caller.runtime.spawn(self._monitor(connection, after)))
         self._monitors[connection] = (waits + 1, task)
 
     def end_monitor(self, connection: Connection) -> None:
@@ -222,11 +225,11 @@ class Claims:
         else:
             task.cancel()
 
-    async def _monitor(self, connection: Connection) -> None:
+    async def _monitor(self, connection: Connection, pause: float) -> None:
         """Keeps an idle stream beside the waits. If it falls silent, it closes the connection, and the waits move."""
         while True:
-            await asyncio.sleep(_MONITOR_AFTER_S)
-            metadata = None
+            await asyncio.sleep(pause)
+            pause, metadata = MONITOR_AFTER_S, None
             try:
                 metadata = await self.caller.prepare(ASYNC, connection, SILENCE_S)
                 stream = Stream(self.caller, connection, KEEP_ALIVE, None, metadata, lambda _: None)
@@ -242,88 +245,3 @@ class Claims:
             if failure and failure.reason == "UNAUTHENTICATED":
                 self.caller.login.refused(metadata)
                 await asyncio.sleep(PAUSE_MAX_S)
-
-
-class _Waiting:
-    """The attempts of one claim. Only the grant, a refusal, the loss of the session or the limit ends them."""
-
-    def __init__(self, claims: Claims, claim: Claim, wait: float | None) -> None:
-        self._claims, self._caller, self._claim, self._wait = claims, claims.caller, claim, wait
-        self._began = time.monotonic()
-        self._limit = None if wait is None else max(wait + _ANSWER_SLACK_S, claims.caller.timeout)
-        # An attempt may have put the claim into the queue.
-        self.may_exist = False
-        self._asked_at: float | None = None
-
-    def is_behind(self) -> bool:
-        asked_at = self._asked_at
-        return asked_at is None or time.monotonic() - asked_at < _GRANT_WITHIN_S
-
-    def _left(self, limit: float) -> float:
-        return limit - (time.monotonic() - self._began)
-
-    async def run(self) -> Any:
-        failures = 0
-        while True:
-            began = time.monotonic()
-            try:
-                return await self._attempt()
-            except Failure as raised:
-                failure = raised
-            if not failure.temporary:
-                raise read_error(failure)
-            if time.monotonic() - began > _ANSWER_SLACK_S:
-                failures = 0
-            # A member keeps the position for only 2 s after a break, so the first retry does not pause.
-            pause = self._caller.pause_after(failure, failures) if failures or failure.retry_after else 0
-            failures += 1
-            if self._limit is not None and self._left(self._limit) <= pause:
-                raise read_error(self._caller.timed_out(self._limit, failure))
-            await asyncio.sleep(pause)
-
-    async def _attempt(self) -> Any:
-        caller, session = self._caller, self._claim.session
-        limit = None if self._limit is None else self._left(self._limit)
-        if limit is not None and self._wait == 0 and caller.endpoints.has_alternative:
-            limit = min(limit, caller.timeout * ATTEMPT_PART)
-        connection = caller.endpoints.take()
-        metadata, existed = None, self.may_exist
-        try:
-            metadata = await caller.prepare(ASYNC, connection, caller.timeout if limit is None else limit)
-            self._check_session()
-            request = self._claim.request
-            if self._wait == 0 and isinstance(request, AcquireRequest):
-                request.try_only = True
-            elif self._wait is not None:
-                request.wait_ms = to_millis(self._left(self._wait))
-            self.may_exist, self._asked_at = True, time.monotonic()
-            answer = asyncio.ensure_future(self._claim.ask(connection, metadata))
-            answer.add_done_callback(lambda task: task.cancelled() or task.exception())
-            waker = ASYNC.waker()
-            answer.add_done_callback(waker)
-            self._claims.begin_monitor(connection)
-            if session:
-                session.signal.subscribe(waker)
-            try:
-                await waker.wait(limit)
-            finally:
-                answer.cancel()
-                self._claims.end_monitor(connection)
-                if session:
-                    session.signal.unsubscribe(waker)
-            self._check_session()
-            if not answer.done():
-                raise Failure(f"no answer from {connection.address}: the attempt timed out", happened=Happened.UNKNOWN)
-            grant = answer.result()
-        except Failure as failure:
-            self.may_exist = existed or failure.happened is not Happened.NO
-            raise caller.failed(connection, failure, metadata) from None
-        finally:
-            self._asked_at = None
-            caller.endpoints.give_back(connection)
-        caller.succeeded(connection)
-        return grant
-
-    def _check_session(self) -> None:
-        if session := self._claim.session:
-            session.require_open()

@@ -110,6 +110,7 @@ class Core:
         try:
             await self._drain()
             runtime.closing = True
+            self.claims.direct.close()
             for task in runtime.calls:
                 task.cancel()
             for hold in list(self.claims.holds):

@@ -6,14 +6,16 @@ hold with a lock delay is never released, so that the delay takes effect.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import time
 from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate._calls import Call
 from quorate._connection import Method
 from quorate._errors import Closed, Failure, LockLost, QuorateError
-from quorate._io import Io, log
+from quorate._io import ASYNC, BLOCKING, Io, log
 from quorate._leases import KeptLease, Losable, level_of, revoke, revoke_now
 from quorate._watches import Watcher, Watches
 from quorate._wire.election_pb2 import (
@@ -32,7 +34,7 @@ T = TypeVar("T")
 
 _PROCLAIM = Method("Election/Proclaim", ProclaimResponse)
 # A hold shorter than this needs no watch. A later watch still sees every deletion since the grant.
-_WATCH_AFTER_S = 0.05
+WATCH_AFTER_S = 0.05
 
 
 class Grip(Losable):
@@ -65,19 +67,29 @@ class Hold(Grip):
         self.claims, self._delay_id, self.key = claims, delay_id, grant.key
         self.shares = 0
         self.released = self._dismissed = self._releasing = False
-        claims.holds.add(self)
         self.token = grant.token if isinstance(grant, AcquireResponse) else grant.term
         if not claim.session:
             # The hold closes its own lease, also when the client closes.
             self.runtime.resources.pop(lease, None)
-        header = grant.header
+        self._header, self._watch_at = grant.header, time.monotonic() + WATCH_AFTER_S
+        self._timer: asyncio.TimerHandle | None = None
+        self._watcher: _KeyWatcher | None = None
+        claim.trace.granted(self.token)
+
+    def start(self) -> None:
+        """Begins to follow the lease and the key, on the loop."""
+        self.claims.holds.add(self)
+        self._timer = self.runtime.loop.call_at(self._watch_at, self._watch)
+        self.lease.signal.subscribe(self._lease_changed)
+        self.lease.start()
+
+    def _watch(self) -> None:
+        header, watches = self._header, self.claims.watches
         create = WatchCreate(key=self.key, start_revision=header.revision + 1, cluster_id=header.cluster_id)
         create.snapshot, create.min_revision = True, header.revision
-        self._watcher = _KeyWatcher(claims.watches, create, self)
+        self._watcher = _KeyWatcher(watches, create, self)
         self.runtime.resources.pop(self._watcher)
-        self._timer = self.runtime.loop.call_later(_WATCH_AFTER_S, claims.watches.add, self._watcher)
-        lease.signal.subscribe(self._lease_changed)
-        claim.trace.granted(self.token)
+        watches.add(self._watcher)
 
     @property
     def hold(self) -> Hold:
@@ -115,8 +127,10 @@ class Hold(Grip):
             self.lose(self.lease.cause or "its lease was closed")
 
     def stop(self) -> None:
-        self._timer.cancel()
-        self._watcher.stop()
+        if self._timer:
+            self._timer.cancel()
+        if self._watcher:
+            self._watcher.stop()
         self.lease.signal.unsubscribe(self._lease_changed)
         if self.error and not self._dismissed:
             self.abandon()
@@ -132,6 +146,7 @@ class Hold(Grip):
             raise
 
     async def _refused(self) -> None:
+        self.claims.direct.adopt(self)
         self.lose("the cluster has refused its write")
 
     async def proclaim(self, io: Io, value: bytes) -> None:
@@ -141,7 +156,23 @@ class Hold(Grip):
         request.term, request.value = self.token, value
         await self.write(io, Call(self.caller, _PROCLAIM, request, writes=True).run(io))
 
+    async def close_from(self, io: Io) -> None:
+        if not (io.blocks and await self.claims.direct.release(self)):
+            await super().close_from(io)
+
+    async def close(self) -> None:
+        self.claims.direct.adopt(self)
+        await super().close()
+
+    async def close_blocking(self) -> None:
+        """Ends a hold that the loop has not started."""
+        self._finish()
+        await self._release(BLOCKING)
+
     async def release(self) -> None:
+        await self._release(ASYNC)
+
+    async def _release(self, io: Io) -> None:
         if self._releasing:
             return
         self._releasing = True
@@ -149,7 +180,7 @@ class Hold(Grip):
         leave_span, held = claim.trace.enter(), False
         try:
             if not self.error or (self._dismissed and not self.overdue()):
-                held = await self._release_held()
+                held = await self._release_held(io)
             elif not self._delay_id:
                 self.runtime.clean_up(claim.withdraw(caller) if claim.session else revoke(caller, self.lease.id))
         finally:
@@ -157,10 +188,12 @@ class Hold(Grip):
             end_span = claim.trace.ending(lost=not held)
             self.released = True
             self.abandon()
-        if end_span:
+        if end_span and io.blocks:
+            end_span()
+        elif end_span:
             await self.runtime.off_loop(end_span)
 
-    async def _release_held(self) -> bool:
+    async def _release_held(self, io: Io) -> bool:
         """Returns False if the hold had ended before."""
         caller, claim = self.caller, self.claim
         try:
@@ -168,12 +201,13 @@ class Hold(Grip):
                 held = await claim.release(caller, self.token)
             else:
                 # Revoking the hold's own lease also deletes its key. This is one write, and it has a write id.
-                held = bool(await revoke_now(caller, self.lease.id))
+                held = bool(await revoke_now(io, caller, self.lease.id))
         except QuorateError as error:
             # The work was done under the lock. An error here would make a caller repeat it.
             log.log(level_of(error), "%s is released in the background: %s", claim.label, error)
             if not self.runtime.closing:
-                self.runtime.clean_up(claim.withdraw(caller))
+                clean_up = self.claims.direct.clean_up if io.blocks else self.runtime.clean_up
+                clean_up(claim.withdraw(caller))
             return True
         if not held:
             self.error = self.error or self.lost_error("it had ended before its release")

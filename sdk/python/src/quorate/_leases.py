@@ -18,7 +18,7 @@ import time
 from quorate._calls import Caller
 from quorate._connection import Method
 from quorate._errors import Failure, LeaseLost, QuorateError
-from quorate._io import ASYNC, log
+from quorate._io import ASYNC, Io, log
 from quorate._runtime import Resource
 from quorate._streams import Follower, Stream, read_error
 from quorate._types import to_millis
@@ -39,13 +39,15 @@ class Moment:
         self._readings = self._read()
 
     @staticmethod
-    def _read() -> tuple[float, ...]:
+    def _read() -> tuple[float, float]:
         if sys.platform != "win32" and _BOOTTIME is not None:
-            return (time.clock_gettime(_BOOTTIME),)
+            now = time.clock_gettime(_BOOTTIME)
+            return now, now
         return time.monotonic(), time.time()
 
     def elapsed(self) -> float:
-        return max(now - then for now, then in zip(self._read(), self._readings, strict=True))
+        now, then = self._read(), self._readings
+        return max(now[0] - then[0], now[1] - then[1])
 
 
 def patience_of(ttl: float) -> float:
@@ -73,7 +75,7 @@ class Losable(Resource):
             return self.lost_error("it belongs to the process before the fork")
         if not self.error and not self.closed and (cause := self.overdue()):
             return self.lost_error(cause)
-        return copy.copy(self.error)
+        return self.error and copy.copy(self.error)
 
     def require_open(self) -> None:
         if loss := self.loss():
@@ -106,11 +108,18 @@ class KeptLease(Losable):
         self.awaited_delays: set[int] = set()
         self._renewal: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
-        keeper.leases[lease_id] = self
-        if sent:
-            self.confirm(sent)
+        self._is_started = False
+
+    def start(self) -> None:
+        """Begins the renewals, on the loop. Until then, only the clock reports a loss. A second call does nothing."""
+        if self._is_started:
+            return
+        self._is_started = True
+        self._keeper.leases[self.id] = self
+        if self.confirmed:
+            self.confirm(self.confirmed)
         else:
-            keeper.renew(self)
+            self._keeper.renew(self)
 
     def lost_error(self, cause: str) -> QuorateError:
         return LeaseLost(f"the lease {self.id:x} is lost: {cause}; get a new one")
@@ -150,7 +159,8 @@ class KeptLease(Losable):
         for timer in (self._renewal, self._expiry):
             if timer:
                 timer.cancel()
-        self._keeper.forget(self)
+        if self._is_started:
+            self._keeper.forget(self)
 
     async def release(self) -> None:
         if self.error and not self.runtime.closing:
@@ -184,6 +194,7 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
     async def adopt(self, lease_id: int, ttl: float, asked: Moment | None, delay_id: int = 0) -> KeptLease:
         """Keeps a new lease alive. After a long wait for it, only a renewal shows how long it will last."""
         lease = KeptLease(self, lease_id, ttl, asked if asked and asked.elapsed() < ttl / 4 else None, delay_id)
+        lease.start()
         try:
             if not await ASYNC.until(lease.signal, lambda: lease.confirmed or lease.error, self.caller.timeout):
                 failure = self.caller.timed_out(self.caller.timeout, self.last_failure)
@@ -269,16 +280,16 @@ class Keeper(Follower[lease_pb2.KeepAliveResponse]):
         self._due = dict.fromkeys(self._due)
 
 
-async def revoke_now(caller: Caller, lease_id: int) -> int:
+async def revoke_now(io: Io, caller: Caller, lease_id: int) -> int:
     """Returns the number of deleted keys. A lease that does not exist has none."""
     try:
-        return (await caller.write(ASYNC, _REVOKE, lease_pb2.RevokeRequest(lease_id=lease_id))).deleted
+        return (await caller.write(io, _REVOKE, lease_pb2.RevokeRequest(lease_id=lease_id))).deleted
     except LeaseLost:
         return 0
 
 
 async def revoke(caller: Caller, lease_id: int) -> None:
     try:
-        await revoke_now(caller, lease_id)
+        await revoke_now(ASYNC, caller, lease_id)
     except QuorateError as error:
         log.log(level_of(error), "the lease %x was not revoked, and ends after its TTL: %s", lease_id, error)

@@ -1,4 +1,4 @@
-"""The private thread of a client. Its event loop runs all renewals, streams and waits for locks.
+"""The private thread of a client. Its event loop runs all renewals and streams, and the waits that must be cancellable.
 
 The state of these belongs to that thread. Other threads only read it, or submit coroutines.
 """
@@ -112,6 +112,10 @@ class Runtime:
                 # A hold's timers would keep the caller's context, and through it perhaps the previous hold.
                 self.loop.call_soon_threadsafe(start, context=contextvars.Context())
         return job
+
+    def post(self, function: Callable[..., object], *arguments: object) -> None:
+        """Calls a function on the loop, from any thread, without the caller's context."""
+        contextvars.Context().run(post, self.loop, function, *arguments)
 
     async def call(self, io: Io, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the client's own thread. It goes on if the caller is interrupted."""
@@ -242,6 +246,10 @@ class Resource:
         if not self.closed and not self.error:
             self.error = error
             self._finish()
+
+    async def close_from(self, io: Io) -> None:
+        """Closes the resource from any thread. This goes on if the caller is interrupted."""
+        await self.runtime.call(io, self.close())
 
     async def close(self) -> None:
         if not self.closed:

@@ -81,7 +81,7 @@ class Handle(Closing, Generic[R]):
         resource = self._resource
         if not resource.inherited:
             try:
-                run(resource.runtime.call(IO, resource.close()))
+                run(resource.close_from(IO))
             except Closed:
                 # The client has ended the resource, and its thread is gone.
                 resource.closed = True

@@ -80,7 +80,7 @@ class Handle(Closing, Generic[R]):
         resource = self._resource
         if not resource.inherited:
             try:
-                await run(resource.runtime.call(IO, resource.close()))
+                await run(resource.close_from(IO))
             except Closed:
                 # The client has ended the resource, and its thread is gone.
                 resource.closed = True
