@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from quorate._errors import Failure, Unavailable
 from quorate._fork import gate
 from quorate._io import Io, post
 from quorate._key_wait import KeyWait
+from quorate._layers import with_changes
 from quorate._mirror import Mirror
 from quorate._sealed import FailedOpening
 from quorate._types import KeyValue, Tree, key_value_of, to_bytes, to_text
@@ -46,7 +47,7 @@ def _message_of(tree: Tree, cluster_id: int) -> WatchResponse:
 
 
 class CacheWatcher(Mirror, Watcher):
-    """Keeps the keys of a subtree. They are copied only when a `Tree` that shares them is out."""
+    """Keeps the keys of a subtree."""
 
     logs_refusals = True
 
@@ -58,8 +59,7 @@ class CacheWatcher(Mirror, Watcher):
         self.label = f"the cache of {self.path}"
         self.file = self.caller.copies.file("configuration cache" if configuration_only else "cache", self.path)
         self._lock = threading.Lock()
-        self._keys: dict[str, KeyValue] = {}
-        self._shared = False
+        self._keys: Mapping[str, KeyValue] = {}
         self._tree: Tree | None = None
         self.revision = 0
         self._resets = -1
@@ -110,12 +110,12 @@ class CacheWatcher(Mirror, Watcher):
         if not self.version:
             if not self.accepts_copy(cluster_id):
                 return
-            self._replace(tree.revision, dict(tree._keys))
+            self._replace(tree.revision, tree._keys)
         self.ready = True
 
     def bequeath(self, core: Core) -> CacheWatcher:
         heir = CacheWatcher(core.watches, self.path, self.create.configuration_only)
-        heir._keys, heir._shared, heir.revision = self._keys, True, self.revision
+        heir._keys, heir.revision = self._keys, self.revision
         heir.version, heir._resets = self.version, self._resets
         return heir
 
@@ -126,20 +126,14 @@ class CacheWatcher(Mirror, Watcher):
     def tree(self) -> Tree:
         with self._lock:
             if self._tree is None:
-                self._tree, self._shared = Tree(self._keys, self.revision, self._resets), True
+                self._tree = Tree(self._keys, self.revision, self._resets)
             return self._tree
 
     def changed(self, revision: int, events: Sequence[Event]) -> None:
-        # The gate keeps a fork from copying half a transaction.
+        keys = with_changes(self._keys, map(change_of, events))
+        # The gate keeps a fork from copying the new keys with the old revision.
         with gate, self._lock:
-            if self._shared:
-                self._keys, self._shared = self._keys.copy(), False
-            for change in map(change_of, events):
-                if change.kv:
-                    self._keys[change.key] = change.kv
-                else:
-                    self._keys.pop(change.key, None)
-            self._tree, self.revision = None, revision
+            self._keys, self._tree, self.revision = keys, None, revision
             self.version += 1
         self.took_tree()
 
@@ -149,9 +143,9 @@ class CacheWatcher(Mirror, Watcher):
         self._replace(revision, _keys_of(events))
         self.took_tree()
 
-    def _replace(self, revision: int, keys: dict[str, KeyValue]) -> None:
+    def _replace(self, revision: int, keys: Mapping[str, KeyValue]) -> None:
         with self._lock:
-            self._keys, self._shared, self._tree, self.revision = keys, False, None, revision
+            self._keys, self._tree, self.revision = keys, None, revision
             self._resets += 1
             self.version += 1
 

@@ -16,6 +16,7 @@ from pathlib import PurePath
 from quorate._connection import Connection, Method
 from quorate._errors import Failure, InvalidArgument, checked_arguments
 from quorate._io import entropy
+from quorate._layers import with_changes
 from quorate._streams import Follower, Stream
 from quorate._types import Change, Tree
 from quorate._watches import Watches, change_of
@@ -84,13 +85,7 @@ class Offer:
     changes: tuple[Change, ...]
 
     def applied_to(self, tree: Tree) -> Tree:
-        keys = dict(tree._keys)
-        for change in self.changes:
-            if change.kv:
-                keys[change.key] = change.kv
-            else:
-                keys.pop(change.key, None)
-        return Tree(keys, tree.revision, tree.resets)
+        return Tree(with_changes(tree._keys, self.changes), tree.revision, tree.resets)
 
 
 class Reader(Follower[ReadResponse]):
