@@ -1,6 +1,8 @@
 """Copies of another cluster, and unexpected errors in caches, configurations and services."""
 
+import queue
 import sys
+import threading
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -70,3 +72,26 @@ def test_streams_and_listeners_outlast_a_lack_of_threads(q: quorate.Client, monk
     q.cache("/t").on_change(lambda tree: sizes.append(len(tree)))
     q.put("/t/a", "")
     eventually(lambda: 1 in sizes)
+
+
+def test_a_listener_keeps_its_thread_until_the_close(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate._callbacks._LINGER_S", 2 * PATIENCE)
+    calls: queue.Queue[threading.Thread] = queue.Queue()
+    with q.cache("/t") as cache:
+        cache.on_change(lambda _: calls.put(threading.current_thread()))
+        thread = calls.get(timeout=PATIENCE)
+        for _ in range(3):
+            q.put("/t/a", "")
+            assert calls.get(timeout=PATIENCE) is thread
+    thread.join(PATIENCE)
+    assert not thread.is_alive()
+
+
+def test_a_listener_gets_a_new_thread_after_a_pause(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate._callbacks._LINGER_S", 0)
+    calls: queue.Queue[threading.Thread] = queue.Queue()
+    q.cache("/t").on_change(lambda _: calls.put(threading.current_thread()))
+    first = calls.get(timeout=PATIENCE)
+    first.join(PATIENCE)
+    q.put("/t/a", "")
+    assert calls.get(timeout=PATIENCE) is not first

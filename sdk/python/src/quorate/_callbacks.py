@@ -15,6 +15,9 @@ from quorate._runtime import Resource
 
 T = TypeVar("T")
 
+# The thread of a plain callback waits this long for the next change. Changes come in bursts, and a start is expensive.
+_LINGER_S = 1.0
+
 
 def check_function(io: Io, function: object, what: str) -> None:
     if not callable(function):
@@ -26,7 +29,7 @@ def check_function(io: Io, function: object, what: str) -> None:
 class Callback(Generic[T]):
     """Calls `function(value())` whenever `version()` differs from that of the last call. The first one is None.
 
-    A plain callback gets a thread while it runs, and an asyncio callback a task on the loop that registered it. So a
+    A plain callback gets a thread of its own, and an asyncio callback a task on the loop that registered it. So a
     callback that blocks or raises disturbs no renewal. A slow callback skips versions.
     """
 
@@ -45,6 +48,8 @@ class Callback(Generic[T]):
         self._lock = threading.Lock()
         self._seen: object = None
         self._running = False
+        # Wakes the thread that waits for the next change.
+        self._idle: threading.Event | None = None
 
     def start(self) -> None:
         if not self._loop:
@@ -56,7 +61,7 @@ class Callback(Generic[T]):
         if self._running:
             # The fork has cut a call off.
             self._seen = None
-        self._resource, self._lock, self._running = heir, threading.Lock(), False
+        self._resource, self._lock, self._running, self._idle = heir, threading.Lock(), False, None
         self.start()
 
     @property
@@ -68,25 +73,45 @@ class Callback(Generic[T]):
             self._resource.signal.unsubscribe(self._look)
             return
         with self._lock:
-            if self._running or self._version() == self._seen:
+            if self._running or (self._version() == self._seen and not (self._idle and self._has_ended())):
                 return
             self._running = True
+            if idle := self._idle:
+                self._idle = None
+                idle.set()
+                return
         if self._loop:
             post(self._loop, lambda: start_task(self._catch_up()))
         else:
             try:
-                self._resource.runtime.start_thread(lambda: complete(self._catch_up()), "quorate-callback")
+                self._resource.runtime.start_thread(self._serve, "quorate-callback")
             except RuntimeError:
                 # The process is out of threads, or Python 3.12 exits. The next signal tries again.
                 self._running = False
 
-    async def _catch_up(self) -> None:
+    def _has_ended(self) -> bool:
+        return bool(self._resource.closed or self._resource.error)
+
+    def _serve(self) -> None:
+        idle = threading.Event()
+        while True:
+            complete(self._catch_up(idle))
+            if self._idle is idle:
+                idle.wait(_LINGER_S)
+            with self._lock:
+                if self._idle is idle:
+                    self._idle = None
+                if not idle.is_set():
+                    return
+                idle.clear()
+
+    async def _catch_up(self, idle: threading.Event | None = None) -> None:
         secrecy = self._resource.runtime.secrecy
         while True:
             with self._lock:
                 version = self._version()
                 if version == self._seen:
-                    self._running = False
+                    self._running, self._idle = False, None if self._has_ended() else idle
                     return
                 self._seen = version
             try:
