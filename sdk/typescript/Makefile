@@ -9,6 +9,7 @@ unexport QUORATE_TEST_ENDPOINTS
 # Node looks for a package in each parent of WORK. It finds the dependencies in LIBRARY, and the tools in OUT.
 LIBRARY := $(OUT)/library
 WORK := $(LIBRARY)/work
+DRIVER := $(LIBRARY)/driver
 BIN := $(OUT)/node_modules/.bin
 CODE := src test examples conformance bench eslint.config.js
 FILES := $(CODE) package.json tsconfig.json README.md
@@ -34,7 +35,7 @@ example = $(call install,examples/$(1),$(3)) && { cmp -s $(WORK)/.sum $(3)/node_
 stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --es_out=$(1) \
 	--es_opt=target=ts,import_extension=js $(PROTOS)
 
-.PHONY: verify generate format test adapter application package test-examples test-install test-manual bench tools build
+.PHONY: verify generate format test adapter application package test-examples test-install test-manual bench-driver tools build
 .NOTPARALLEL:
 
 # A change of any file or tool empties WORK, so the mark is that of exactly this code.
@@ -78,8 +79,12 @@ test-install: package test-examples
 test-manual: build
 	LIBRARY=$(LIBRARY) WORK=$(WORK) ../../scripts/previous-manual typescript
 
-bench: build
-	node $(WORK)/dist/bench/bench.js
+# The library loads OpenTelemetry if Node finds it. The driver must not find that of the tests, as a default install has none.
+bench-driver: build
+	rm -rf $(DRIVER) && mkdir -p $(DRIVER)/node_modules/@opentelemetry && cp -R $(WORK)/dist package.json $(DRIVER)
+	echo 'throw new Error("not installed");' > $(DRIVER)/node_modules/@opentelemetry/api.js
+	printf '#!/bin/sh\nexec node "%s" "$$@"\n' $(DRIVER)/dist/bench/driver.js > $(OUT)/bench-driver
+	chmod +x $(OUT)/bench-driver
 
 tools:
 	@$(call install,tools,$(OUT))
