@@ -6,6 +6,10 @@ import { hostname, tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 
+import { create } from "@bufbuild/protobuf";
+
+import { LoginResponseSchema } from "../src/gen/quorate/v1/auth_pb.js";
+import { Login } from "../src/login.js";
 import { type ConnectOptions, settingsOf } from "../src/settings.js";
 import { Tls } from "../src/tls.js";
 
@@ -91,4 +95,17 @@ test("a directory gives the certificate files, and a file without a certificate 
     ["ca.crt", "tls.crt", "tls.key"].map((name) => join(directory, name)),
   );
   assert.throws(() => new Tls(tls), { kind: "fix_request", message: /ca\.crt has no CA certificate/ });
+});
+
+test("LF, CRLF and a lone CR each end the first line of a token or password file", async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const secretFile = join(directory, "secret");
+  for (const end of ["\n", "\r\n", "\r"]) {
+    writeFileSync(secretFile, `first${end}second${end}`);
+    assert.equal(new Login({ secretFile }).token(), "first");
+    const login = new Login({ user: "alice", secretFile });
+    const echoed = login.logIn(({ password }) => Promise.resolve(create(LoginResponseSchema, { token: password })));
+    assert.equal(await echoed, "first");
+  }
 });
