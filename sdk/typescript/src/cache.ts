@@ -10,6 +10,7 @@ import { closed, type QuorateError } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import { type Event, Event_Kind, WatchCreate_Scope as Scope, WatchResponseSchema } from "./gen/quorate/v1/watch_pb.js";
 import { Feed } from "./inbox.js";
+import { type KeyChange, KeyMap } from "./key-map.js";
 import { CALL, checkOptions } from "./options.js";
 import { deferred, Timer, within } from "./time.js";
 import { type CallOptions, KeyValue } from "./types.js";
@@ -24,11 +25,11 @@ export class Tree implements Iterable<KeyValue> {
   readonly revision: bigint;
   /** Starts at 1, and rises when the cache has read the whole state again, after a compaction or a restore. */
   readonly generation: number;
-  readonly #keys: ReadonlyMap<string, KeyValue>;
+  readonly #keys: KeyMap;
   readonly #clusterId: bigint;
 
   /** @internal */
-  constructor(revision: bigint, generation: number, keys: ReadonlyMap<string, KeyValue>, clusterId: bigint) {
+  constructor(revision: bigint, generation: number, keys: KeyMap, clusterId: bigint) {
     this.#clusterId = clusterId;
     this.revision = revision;
     this.generation = generation;
@@ -39,8 +40,7 @@ export class Tree implements Iterable<KeyValue> {
   /** @internal */
   static decode(content: Uint8Array): Tree {
     const { header, events } = fromBinary(WatchResponseSchema, content);
-    const kvs = events.flatMap(({ kv }) => (kv ? [new KeyValue(kv)] : []));
-    return new Tree(header?.revision ?? 0n, 1, new Map(kvs.map((kv) => [kv.key, kv])), header?.clusterId ?? 0n);
+    return new Tree(header?.revision ?? 0n, 1, new KeyMap().with(changesOf(events)), header?.clusterId ?? 0n);
   }
 
   /** @internal The content of a copy on disk. */
@@ -60,14 +60,13 @@ export class Tree implements Iterable<KeyValue> {
       const [own, others] = [this.get(key), other?.get(key)];
       return own !== others && (!own || !others || Buffer.compare(own.value, others.value) !== 0);
     };
-    return [...new Set([...this.#keys.keys(), ...(other ? other.#keys.keys() : [])])].filter(differs).sort();
+    const both = [...this.#keys.values(), ...(other ? other.#keys.values() : [])];
+    return [...new Set(both.map(({ key }) => key))].filter(differs).sort();
   }
 
   /** @internal */
   withChanges(changes: readonly Event[]): Tree {
-    const keys = new Map(this.#keys);
-    applyEvents(keys, changes);
-    return new Tree(this.revision, this.generation, keys, this.#clusterId);
+    return new Tree(this.revision, this.generation, this.#keys.with(changesOf(changes)), this.#clusterId);
   }
 
   /** @internal */
@@ -92,7 +91,8 @@ export class Tree implements Iterable<KeyValue> {
 
   /** All keys, in byte order. */
   [Symbol.iterator](): Iterator<KeyValue> {
-    return [...this.#keys.values()].sort((a, b) => Buffer.compare(a.keyBytes, b.keyBytes)).values();
+    const all = this.#keys.values();
+    return all.sort((a, b) => Buffer.compare(a.keyBytes, b.keyBytes)).values();
   }
 }
 
@@ -108,9 +108,7 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
   readonly #ended = new AbortController();
   /** The callers of `waitUntil`. */
   readonly #waiters = new Set<() => void>();
-  #keys = new Map<string, KeyValue>();
-  /** A tree refers to `#keys`, so the next change must copy the map. */
-  #keysAreShared = false;
+  #keys = new KeyMap();
   #tree: Tree | undefined;
   #revision = 0n;
   #generation = 0;
@@ -135,7 +133,7 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
         snapshot: (revision, events, clusterId) => {
           cluster.reachability.sawQuorum();
           cluster.copies?.sawCluster(clusterId);
-          [this.#keys, this.#clusterId, this.#error] = [new Map<string, KeyValue>(), clusterId, undefined];
+          [this.#keys, this.#clusterId, this.#error] = [new KeyMap(), clusterId, undefined];
           this.#generation++;
           this.#apply(revision, events);
         },
@@ -185,7 +183,6 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
 
   /** The newest tree. */
   get tree(): Tree {
-    this.#keysAreShared = true;
     return (this.#tree ??= new Tree(this.#revision, this.#generation, this.#keys, this.#clusterId));
   }
 
@@ -261,8 +258,7 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
   }
 
   #apply(revision: bigint, events: Event[]): void {
-    if (this.#keysAreShared) [this.#keys, this.#keysAreShared] = [new Map(this.#keys), false];
-    applyEvents(this.#keys, events);
+    this.#keys = this.#keys.with(changesOf(events));
     this.#reached(revision);
     this.#feed.changed();
     this.#copy?.store(() => this.tree.encode());
@@ -281,10 +277,11 @@ export class Cache implements AsyncIterable<Tree>, Disposable {
   }
 }
 
-function applyEvents(keys: Map<string, KeyValue>, events: readonly Event[]): void {
+function changesOf(events: readonly Event[]): KeyChange[] {
+  const changes: KeyChange[] = [];
   for (const event of events) {
     const kv = event.kv && new KeyValue(event.kv);
-    if (kv && event.kind === Event_Kind.DELETE) keys.delete(kv.key);
-    else if (kv) keys.set(kv.key, kv);
+    if (kv) changes.push([kv.key, event.kind === Event_Kind.DELETE ? undefined : kv]);
   }
+  return changes;
 }
