@@ -8,7 +8,7 @@
 import { hostname } from "node:os";
 
 import { bytesOf, choiceOf, countOf, millisecondsOf, randomId, stringOf, textOf } from "./arguments.js";
-import type { CallPlan, Cluster } from "./cluster.js";
+import type { CallPlan, Cluster, RunOptions } from "./cluster.js";
 import { invalid, newError, QuorateError } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import type { Header } from "./gen/quorate/v1/common_pb.js";
@@ -21,6 +21,7 @@ import { keepOrRevoke, KEY_DELETED, Tenure } from "./lease.js";
 import { CAMPAIGN, checkOptions } from "./options.js";
 import { currentScopes } from "./scope.js";
 import { Share } from "./share.js";
+import { LightSignal } from "./signal.js";
 import { deferred, Instant, onAbort, Timer, within } from "./time.js";
 import { startSpan } from "./tracing.js";
 import type { Bytes, CallOptions } from "./types.js";
@@ -73,7 +74,7 @@ interface Grant {
 interface Claim {
   readonly label: string;
   /** `fields` makes the fields that change between attempts. */
-  ask(plan: CallPlan, options: CallOptions, fields: () => { ttlMs: bigint; waitMs: bigint }): Promise<Grant>;
+  ask(plan: CallPlan, options: RunOptions, fields: () => { ttlMs: bigint; waitMs: bigint }): Promise<Grant>;
   withdraw(options: CallOptions): Promise<unknown>;
 }
 
@@ -226,11 +227,11 @@ export class Claims {
 
   async #wait(options: CampaignOptions, ttlMs: number, claim: Claim): Promise<Grant> {
     const [waitMs, { signal }] = [waitOf(options), options];
-    const [cluster, began, stop, timer] = [this.#cluster, performance.now(), new AbortController(), new Timer()];
-    const removers = [signal, cluster.stopping].map((each) => onAbort(each, () => stop.abort(each?.reason)));
+    const [cluster, began, stop, timer] = [this.#cluster, performance.now(), new LightSignal(), new Timer()];
+    const removers = [signal, cluster.stopping].map((each) => onAbort(each, () => stop.abort(() => each?.reason)));
     const timeoutMs = Math.max(waitMs + ANSWER_SLACK_MS, cluster.timeoutOf());
-    const late = (): void => stop.abort(timedOut(timeoutMs, new Fault(`no member has decided on ${claim.label}`)));
-    if (waitMs > 0 && waitMs < Infinity) timer.set(timeoutMs, late);
+    const late = (): Error => timedOut(timeoutMs, new Fault(`no member has decided on ${claim.label}`));
+    if (waitMs > 0 && waitMs < Infinity) timer.set(timeoutMs, () => stop.abort(late));
     let attempts = 0;
     const fields = (): { ttlMs: bigint; waitMs: bigint } => {
       attempts++;
@@ -239,9 +240,9 @@ export class Claims {
       return { ttlMs: BigInt(ttlMs), waitMs: BigInt(leftMs) };
     };
     try {
-      return await claim.ask({ effect: "read", waits: waitMs > 0 }, { signal: stop.signal, timeoutMs }, fields);
+      return await claim.ask({ effect: "read", waits: waitMs > 0 }, { signal: stop, timeoutMs }, fields);
     } catch (error) {
-      const wasRefused = !stop.signal.aborted && error instanceof QuorateError && leftNoContender(error);
+      const wasRefused = !stop.aborted && error instanceof QuorateError && leftNoContender(error);
       if (attempts > (wasRefused ? 1 : 0)) {
         void cluster.track(claim.withdraw({ timeoutMs: Math.max(ttlMs, cluster.timeoutOf()) }));
       }

@@ -22,6 +22,7 @@ import type { Header } from "./gen/quorate/v1/common_pb.js";
 import { Login } from "./login.js";
 import { Reachability } from "./reachability.js";
 import type { ConnectOptions, SealingState, Settings } from "./settings.js";
+import { LightSignal, type Signal } from "./signal.js";
 import { backoffMs, ignore, pause, within } from "./time.js";
 import { Tls } from "./tls.js";
 import type { CallOptions, WriteOptions } from "./types.js";
@@ -76,9 +77,15 @@ export interface CallPlan {
 export const READ: CallPlan = { effect: "read" };
 export const WRITE: CallPlan = { effect: "write" };
 
+/** The options of one call. The library's own calls may have a light signal. */
+export interface RunOptions extends Omit<WriteOptions, "signal"> {
+  signal?: Signal | undefined;
+  serializable?: boolean | undefined;
+}
+
 /** One call over all its attempts. */
 interface Run extends CallPlan {
-  readonly signal: AbortSignal | undefined;
+  readonly signal: Signal | undefined;
   readonly totalMs: number;
   readonly deadline: number;
   id: IssuedId | undefined;
@@ -112,15 +119,18 @@ export class Cluster {
   readonly works = new Set<Promise<void>>();
   /** `close` has begun. No registration starts afterwards. */
   isLeaving = false;
+  /** Aborts when `close` has drained the instances. No lock or job starts afterwards. */
+  readonly stopping = new LightSignal();
+  /** Aborts when the holders must stop. Their works can still make calls. */
+  readonly draining = new LightSignal();
+  /** Aborts when all calls and handles must end. */
+  readonly closing = new LightSignal();
   readonly #timeoutMs: number;
   readonly #shutdownWaitMs: number;
   readonly #logger: { warn(message: string): unknown; info?(message: string): unknown };
   readonly #onError: (error: Error) => void;
   readonly #writeIds = new WriteIds();
-  readonly #stopping = new AbortController();
-  readonly #draining = new AbortController();
-  readonly #closing = new AbortController();
-  readonly #closed = new AbortController();
+  readonly #closed = new LightSignal();
   readonly #registrations = new Set<Leaver>();
   readonly #resources = new Set<() => unknown>();
   readonly #cleanUps = new Set<Promise<unknown>>();
@@ -141,22 +151,7 @@ export class Cluster {
     this.endpoints = new Endpoints(settings.endpoints, context);
   }
 
-  /** Aborts when `close` has drained the instances. No lock or job starts afterwards. */
-  get stopping(): AbortSignal {
-    return this.#stopping.signal;
-  }
-
-  /** Aborts when the holders must stop. Their works can still make calls. */
-  get draining(): AbortSignal {
-    return this.#draining.signal;
-  }
-
-  /** Aborts when all calls and handles must end. */
-  get closing(): AbortSignal {
-    return this.#closing.signal;
-  }
-
-  timeoutOf({ timeoutMs }: CallOptions = {}): number {
+  timeoutOf({ timeoutMs }: RunOptions = {}): number {
     return timeoutMs === undefined ? this.#timeoutMs : millisecondsOf("timeoutMs", timeoutMs);
   }
 
@@ -164,7 +159,7 @@ export class Cluster {
   call<I extends DescMessage, O extends DescMessage>(
     method: Method<I, O>,
     plan: CallPlan,
-    options: WriteOptions & { serializable?: boolean | undefined },
+    options: RunOptions,
     request: (id: WireId | undefined) => MessageInitShape<I>,
   ): Promise<MessageShape<O>> {
     return this.#retry(plan, options, async (connection, token, withinMs, run) => {
@@ -263,17 +258,17 @@ export class Cluster {
     if (leaving.length > 0) await this.#whileReachable(Promise.allSettled(leaving), DEREGISTER_MS);
     // A program that drains still serves its callers, and may need locks for that.
     if (drainMs() > 0) await pause(drainMs());
-    this.#stopping.abort(closed());
-    this.#draining.abort(closed());
+    this.stopping.abort(closed);
+    this.draining.abort(closed);
     if (this.works.size > 0) await within(Promise.all(this.works), [], this.#shutdownWaitMs).catch(ignore);
-    this.#closing.abort(closed());
+    this.closing.abort(closed);
     for (const close of [...this.#resources]) void this.track(Promise.resolve(close()));
     const cleanedUp = async (): Promise<void> => {
       while (this.#cleanUps.size > 0) await Promise.all(this.#cleanUps);
     };
     await this.#whileReachable(cleanedUp());
     this.reachability.close();
-    this.#closed.abort(closed());
+    this.#closed.abort(closed);
     await this.endpoints.close();
     await cleanedUp();
   }
@@ -302,14 +297,14 @@ export class Cluster {
 
   async #retry<T>(
     plan: CallPlan,
-    options: WriteOptions,
+    options: RunOptions,
     send: (connection: Connection, token: string, withinMs: number, run: Run) => Promise<T>,
   ): Promise<T> {
     const totalMs = plan.waits ? (options.timeoutMs ?? Infinity) : this.timeoutOf(options);
     const id = options.writeId && plan.effect === "write" ? this.#writeIds.accept(options.writeId) : undefined;
     const { signal } = options;
     const run: Run = { ...plan, signal, totalMs, deadline: performance.now() + totalMs, id, ambiguous: !!id };
-    const stop = (plan.cleansUp ? this.#closed : this.#closing).signal;
+    const stop = plan.cleansUp ? this.#closed : this.closing;
     let last: Fault | undefined;
     try {
       for (let failures = 0; ; failures++) {
@@ -363,7 +358,7 @@ export class Cluster {
   #errorOf(run: Run, error: unknown): unknown {
     if (error instanceof Fault) return error.toError(...this.#outcome(run, error));
     const wasAborted = run.signal?.aborted && error === run.signal.reason;
-    const wasClosed = error === this.#closing.signal.reason || error === this.#closed.signal.reason;
+    const wasClosed = error === this.closing.reason || error === this.#closed.reason;
     if (!run.ambiguous || !(wasAborted || wasClosed)) return error;
     // The plain reason of an abort would suggest that nothing was written.
     const [happened, writeId] = this.#outcome(run);

@@ -20,6 +20,7 @@ import { Auth } from "./gen/quorate/v1/auth_pb.js";
 import { Watch } from "./gen/quorate/v1/watch_pb.js";
 import type { Login } from "./login.js";
 import { authorityOf } from "./settings.js";
+import type { Signal } from "./signal.js";
 import { deferred, ignore, onAbort, pause, PROGRESS_BYTES, TIMER_MAX_MS, Watchdog } from "./time.js";
 import type { Tls } from "./tls.js";
 import { traceparent, untraced } from "./tracing.js";
@@ -138,7 +139,7 @@ export class Connection {
     request: Buffer,
     token: string | undefined,
     withinMs: number,
-    signal?: AbortSignal,
+    signal?: Signal,
     isRead = false,
   ): Promise<MessageShape<O>> {
     if (this.#broken) throw new Fault(this.#broken.message, { happened: "no" });
@@ -183,7 +184,7 @@ export class Connection {
   stream<I extends DescMessage, O extends DescMessage>(
     method: Method<I, O>,
     token: string,
-    signal: AbortSignal,
+    signal: Signal,
     received: (message: MessageShape<O>) => void,
     failsAlone = false,
   ): OpenStream<I> {

@@ -31,8 +31,6 @@ export class Guard implements AsyncDisposable {
   readonly token: bigint;
   /** The key that exists as long as the hold. */
   readonly key: string;
-  /** Aborts with a {@link LockLostError} when the lock is lost or released, or the client closes. Pass it to the work. */
-  readonly signal: AbortSignal;
   readonly #share: Share;
   readonly #kv: Kv;
 
@@ -41,9 +39,13 @@ export class Guard implements AsyncDisposable {
     const { cluster, key, token } = share.hold;
     this.token = token;
     this.key = textOf(key);
-    this.signal = share.signal;
     this.#share = share;
     this.#kv = new Kv(cluster, { key, token });
+  }
+
+  /** Aborts with a {@link LockLostError} when the lock is lost or released, or the client closes. Pass it to the work. */
+  get signal(): AbortSignal {
+    return this.#share.signal.abortSignal;
   }
 
   /** Throws {@link LockLostError} after a loss. It reads the clock, so it is right even after a blocked event loop. */

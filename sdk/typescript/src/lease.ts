@@ -7,6 +7,7 @@ import { LockLostError, newError, QuorateError } from "./errors.js";
 import { Lease as LeaseService } from "./gen/quorate/v1/lease_pb.js";
 import type { Keeper, KeptLease, LeaseIds } from "./keeper.js";
 import { checkOptions, WRITE_CALL } from "./options.js";
+import { LightSignal } from "./signal.js";
 import { deferred, ignore, Instant } from "./time.js";
 import { NO_SPAN, type Span } from "./tracing.js";
 import type { WriteOptions } from "./types.js";
@@ -14,6 +15,8 @@ import type { WriteOptions } from "./types.js";
 /** @internal The life of a lease in the hands of a caller: its loss, its signal and its end. */
 export class Tenure {
   readonly kept: KeptLease;
+  /** Aborts at the loss or the release. */
+  readonly signal = new LightSignal();
   /** The unreleased guards of a lock, and the works that run under it. */
   guards = 0;
   works = 0;
@@ -22,7 +25,6 @@ export class Tenure {
   readonly #cluster: Cluster;
   readonly #label: string;
   readonly #reason: "LOCK_LOST" | "LEASE_NOT_FOUND";
-  readonly #ended = new AbortController();
   readonly #disown: () => void;
   #release: Promise<void> | undefined;
 
@@ -37,14 +39,10 @@ export class Tenure {
     kept.onLost = (why) => {
       this.#disown();
       this.span.end(true);
-      this.#ended.abort(this.lost(why));
+      this.signal.abort(() => this.lost(why));
     };
     if (kept.ended !== undefined) kept.onLost(kept.ended);
     if (cluster.closing.aborted) this.abandon(CLIENT_CLOSED);
-  }
-
-  get signal(): AbortSignal {
-    return this.#ended.signal;
   }
 
   check(): void {
@@ -93,7 +91,7 @@ export class Tenure {
     this.signal.throwIfAborted();
     this.#disown();
     this.kept.stop("it was released");
-    this.#ended.abort(this.released());
+    this.signal.abort(() => this.released());
     try {
       const deleted = await this.span.run(() => revoke(this.#cluster, this.kept.ids));
       if (deleted === undefined) throw this.lost("it has expired or was revoked");
@@ -130,7 +128,7 @@ export class Lease implements AsyncDisposable {
   /** @internal */
   constructor(tenure: Tenure) {
     this.id = tenure.kept.id;
-    this.signal = tenure.signal;
+    this.signal = tenure.signal.abortSignal;
     this.#tenure = tenure;
   }
 

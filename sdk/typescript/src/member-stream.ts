@@ -6,6 +6,7 @@ import type { Cluster } from "./cluster.js";
 import type { Connection, Method, OpenStream } from "./connection.js";
 import { messageOf } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
+import { LightSignal } from "./signal.js";
 import { backoffMs, ignore, pause, PROGRESS_BYTES, Watchdog, within } from "./time.js";
 import { untraced } from "./tracing.js";
 import type { CallOptions } from "./types.js";
@@ -30,7 +31,7 @@ export interface StreamOwner<O extends DescMessage> {
    */
   readonly follows?: () => Connection | undefined;
   /** Runs before each attempt, after the member has answered. The signal aborts when the attempt ends. */
-  prepare?(connection: Connection, signal: AbortSignal): Promise<void>;
+  prepare?(connection: Connection, signal: LightSignal): Promise<void>;
   /** A new stream is open, and has no requests yet. */
   opened(connection: Connection): void;
   received(message: MessageShape<O>): void;
@@ -44,9 +45,9 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
   readonly #cluster: Cluster;
   readonly #method: Method<I, O>;
   readonly #owner: StreamOwner<O>;
-  readonly #closed = new AbortController();
+  readonly #closed = new LightSignal();
   readonly #patience = new Watchdog();
-  #attempt: { connection: Connection; ended: AbortController; bytesBefore: number; token?: string } | undefined;
+  #attempt: { connection: Connection; ended: LightSignal; bytesBefore: number; token?: string } | undefined;
   #open: OpenStream<I> | undefined;
   #failures = 0;
   #answered = false;
@@ -72,15 +73,15 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
 
   /** Waits for the first result of the owner, for the time of a call without progress. A failure calls `close`. */
   async started(first: Promise<void>, options: CallOptions, close = ignore): Promise<void> {
-    const [late, timer] = [new AbortController(), new Watchdog()];
+    const [late, timer] = [new LightSignal(), new Watchdog()];
     try {
       const timeoutMs = this.#cluster.timeoutOf(options);
       timer.setIdle(
         timeoutMs,
         () => this.#loadedBytes,
-        () => late.abort(timedOut(timeoutMs, this.lastFault)),
+        () => late.abort(() => timedOut(timeoutMs, this.lastFault)),
       );
-      await within(first, [options.signal, this.#cluster.closing, late.signal]);
+      await within(first, [options.signal, this.#cluster.closing, late]);
     } catch (error) {
       close();
       throw error;
@@ -122,7 +123,8 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
 
   /** Gives up the current attempt. Without a fault, the member was too slow. */
   leaveMember(fault?: Fault): void {
-    this.#attempt?.ended.abort(fault ?? Fault.late(this.#attempt.connection.address));
+    const attempt = this.#attempt;
+    attempt?.ended.abort(() => fault ?? Fault.late(attempt.connection.address));
   }
 
   close(): void {
@@ -137,7 +139,7 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
 
   async #run(): Promise<void> {
     const { endpoints } = this.#cluster;
-    const isClosed = (): boolean => this.#closed.signal.aborted;
+    const isClosed = (): boolean => this.#closed.aborted;
     while (!isClosed()) {
       const connection = endpoints.pick();
       const fault = await this.#serve(connection);
@@ -147,17 +149,17 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
       if (!fault.endedCleanly) this.#cluster.failed(connection, fault);
       this.#owner.broke(fault, this.#isFinal(fault));
       if (fault.endedCleanly && !isClosed()) this.#cluster.failed(connection, fault);
-      await pause(this.#pauseMs(fault), this.#closed.signal);
+      await pause(this.#pauseMs(fault), this.#closed);
     }
   }
 
   async #follow(connectionOf: () => Connection | undefined): Promise<void> {
-    while (!this.#closed.signal.aborted) {
+    while (!this.#closed.aborted) {
       const connection = connectionOf();
       const fault = connection ? await this.#serve(connection) : new Fault("the followed stream is not open");
       this.#owner.broke(fault, false);
       const isUnsupported = fault.reason === "UNIMPLEMENTED" || fault.reason === "PERMISSION_DENIED";
-      await pause(isUnsupported ? UNSUPPORTED_PAUSE_MS : this.#pauseMs(fault), this.#closed.signal);
+      await pause(isUnsupported ? UNSUPPORTED_PAUSE_MS : this.#pauseMs(fault), this.#closed);
     }
   }
 
@@ -169,15 +171,15 @@ export class MemberStream<I extends DescMessage, O extends DescMessage> {
   }
 
   async #serve(connection: Connection): Promise<Fault> {
-    const ended = new AbortController();
+    const ended = new LightSignal();
     this.#attempt = { connection, ended, bytesBefore: connection.bulkBytes };
     try {
-      const token = await within(connection.prepare(), [ended.signal]);
-      if (this.#owner.prepare) await within(this.#owner.prepare(connection, ended.signal), [ended.signal]);
-      ended.signal.throwIfAborted();
+      const token = await within(connection.prepare(), [ended]);
+      if (this.#owner.prepare) await within(this.#owner.prepare(connection, ended), [ended]);
+      ended.throwIfAborted();
       this.#attempt.token = token;
       const received = (message: MessageShape<O>): void => this.#owner.received(message);
-      this.#open = connection.stream(this.#method, token, ended.signal, received, this.#owner.follows !== undefined);
+      this.#open = connection.stream(this.#method, token, ended, received, this.#owner.follows !== undefined);
       this.#owner.opened(connection);
       return await this.#open.ended;
     } catch (fault) {

@@ -6,6 +6,7 @@ import { once } from "node:events";
 import { isIPv6 } from "node:net";
 
 import type { Connection } from "./connection.js";
+import type { Signal } from "./signal.js";
 import { within } from "./time.js";
 
 /** A resolver that is down takes 5 s or more, which would use up the time of the registration. */
@@ -15,7 +16,7 @@ const LOOKUP_MS = 2000;
  * A program beside a member may reach it over loopback, while its callers are on other machines. The route to the
  * address that the member announces then decides. The connection must be prepared.
  */
-export async function ownAddress({ localAddress, announced }: Connection, signal: AbortSignal): Promise<string> {
+export async function ownAddress({ localAddress, announced }: Connection, signal: Signal): Promise<string> {
   if (!isLoopback(localAddress) || announced === "") return localAddress;
   const routed = await routeTo(announced, signal).catch(() => localAddress);
   signal.throwIfAborted();
@@ -37,7 +38,7 @@ export async function isGone(address: string): Promise<boolean> {
 }
 
 /** Connecting a UDP socket sends nothing. */
-async function routeTo(authority: string, signal: AbortSignal): Promise<string> {
+async function routeTo(authority: string, signal: Signal): Promise<string> {
   const { hostname, port } = new URL(`tcp://${authority}`);
   const { address, family } = await within(lookup(hostname.replace(/^\[|\]$/g, "")), [signal], LOOKUP_MS);
   const socket = createSocket(family === 6 ? "udp6" : "udp4");

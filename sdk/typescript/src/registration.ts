@@ -26,6 +26,7 @@ import { Kv } from "./kv.js";
 import { MemberStream, PATIENCE_MS } from "./member-stream.js";
 import { CALL, checkOptions } from "./options.js";
 import { isGone, isLoopback, ownAddress } from "./own-address.js";
+import { LightSignal } from "./signal.js";
 import { type Deferred, deferred, ignore, Instant, pause, Timer, within } from "./time.js";
 import type { CallOptions } from "./types.js";
 
@@ -73,7 +74,7 @@ export class Registration implements AsyncDisposable {
   readonly #refusals: Refusals;
   readonly #heartbeat = new Timer();
   readonly #expiry = new Timer();
-  readonly #addressChecks = new AbortController();
+  readonly #addressChecks = new LightSignal();
   /** The calls of `report` that wait, and whether the stream has sent each report or a later one. */
   readonly #waiting = new Set<{ stored: Deferred<void>; isSent: boolean }>();
   #leaseId = randomId();
@@ -113,7 +114,7 @@ export class Registration implements AsyncDisposable {
       received: (answer) => this.#received(answer),
       broke: (fault, final) => this.#broke(fault, final),
     });
-    if (this.#findsAddress) void this.#followAddress(this.#addressChecks.signal);
+    if (this.#findsAddress) void this.#followAddress(this.#addressChecks);
     this.#disown = cluster.ownFirst({ leave: () => this.#leaveOnce(), drainLeftMs: () => this.#drainLeftMs() });
   }
 
@@ -225,13 +226,13 @@ export class Registration implements AsyncDisposable {
     return this.#endedAt === undefined ? this.#drainMs : this.#endedAt + this.#drainMs - performance.now();
   }
 
-  async #prepare(connection: Connection, signal: AbortSignal): Promise<void> {
+  async #prepare(connection: Connection, signal: LightSignal): Promise<void> {
     if (this.#findsAddress) await this.#findAddress(connection, signal);
     await this.#monitor?.first;
   }
 
   /** A stream over loopback outlasts the host's address. The check runs beside it, so a slow lookup delays no heartbeat. */
-  async #followAddress(stopped: AbortSignal): Promise<void> {
+  async #followAddress(stopped: LightSignal): Promise<void> {
     const heartbeatMs = this.#ttlMs / 3;
     for (await pause(heartbeatMs, stopped); !stopped.aborted; await pause(heartbeatMs, stopped)) {
       const { connection } = this.#stream;
@@ -240,7 +241,7 @@ export class Registration implements AsyncDisposable {
     }
   }
 
-  async #findAddress(connection: Connection, signal: AbortSignal): Promise<void> {
+  async #findAddress(connection: Connection, signal: LightSignal): Promise<void> {
     const known = this.#instance.address;
     if (known !== "" && !(await isGone(known))) return;
     signal.throwIfAborted();

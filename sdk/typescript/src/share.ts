@@ -1,28 +1,25 @@
 // One guard's part in a hold. A reentrant lock has several: the last release ends the hold, and a loss reaches all.
 
-import { isError, type QuorateError } from "./errors.js";
+import { isError } from "./errors.js";
 import type { Hold } from "./guard.js";
 import { CLIENT_CLOSED } from "./lease.js";
 import { inScope, type Scope } from "./scope.js";
+import { LightSignal, type Signal } from "./signal.js";
 import { deferred, ignore, onAbort } from "./time.js";
 
 export class Share {
   readonly hold: Hold;
   /** The holder has released the share before any loss. */
   wasGivenUp = false;
-  readonly #ended = new AbortController();
+  readonly signal = new LightSignal();
   readonly #removers: (() => void)[] = [];
   #release: Promise<void> | undefined;
 
   constructor(hold: Hold) {
     const { cluster, tenure } = (this.hold = hold);
     tenure.guards++;
-    this.#removers.push(onAbort(tenure.signal, () => this.#end(tenure.signal.reason as QuorateError)));
+    this.#removers.push(onAbort(tenure.signal, () => this.#end(() => tenure.signal.reason)));
     this.cancelAt(cluster.draining, CLIENT_CLOSED);
-  }
-
-  get signal(): AbortSignal {
-    return this.#ended.signal;
   }
 
   /** Reads the clock. */
@@ -47,8 +44,9 @@ export class Share {
   }
 
   /** Tells the holder to stop when `signal` aborts. The lease is still renewed until the release. */
-  cancelAt(signal: AbortSignal | undefined, why: string): void {
-    if (!this.signal.aborted) this.#removers.push(onAbort(signal, () => this.#end(this.hold.tenure.lost(why))));
+  cancelAt(signal: Signal | undefined, why: string): void {
+    const lost = (): Error => this.hold.tenure.lost(why);
+    if (!this.signal.aborted) this.#removers.push(onAbort(signal, () => this.#end(lost)));
   }
 
   release(): Promise<void> {
@@ -96,14 +94,14 @@ export class Share {
     const [{ tenure }, wasHeld] = [this.hold, this.isHeld()];
     this.wasGivenUp = wasHeld;
     const released = --tenure.guards === 0 ? tenure.release() : undefined;
-    this.#end(tenure.released());
+    this.#end(() => tenure.released());
     if (wasHeld) return released;
     await released?.catch(ignore);
     this.signal.throwIfAborted();
   }
 
-  #end(reason: QuorateError): void {
+  #end(makeReason: () => unknown): void {
     for (const remove of this.#removers.splice(0)) remove();
-    this.#ended.abort(reason);
+    this.signal.abort(makeReason);
   }
 }

@@ -1,5 +1,7 @@
 // Clocks, timers and cancellation. Every timer here can be stopped, so that a closed client leaves none behind.
 
+import { LightSignal, type Signal } from "./signal.js";
+
 /** `setTimeout` fires at once for longer times. */
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 /** After a pause of this process, a member gets at most this long to show that it is alive. */
@@ -74,9 +76,10 @@ function callAbortHandlers(this: AbortSignal): void {
 }
 
 /** Calls `handler` when `signal` aborts, or at once if it has. Returns a function that removes the handler. */
-export function onAbort(signal: AbortSignal | undefined, handler: () => void): () => void {
+export function onAbort(signal: Signal | undefined, handler: () => void): () => void {
   if (signal?.aborted) handler();
   if (!signal || signal.aborted) return ignore;
+  if (signal instanceof LightSignal) return signal.addHandler(handler);
   const handlers = abortHandlers.get(signal) ?? new Set();
   if (handlers.size === 0) {
     abortHandlers.set(signal, handlers);
@@ -88,7 +91,7 @@ export function onAbort(signal: AbortSignal | undefined, handler: () => void): (
   };
 }
 
-type Signals = readonly (AbortSignal | undefined)[];
+type Signals = readonly (Signal | undefined)[];
 
 /**
  * Waits for `promise`, but rejects with the reason of the first aborted signal, or with `late()` after `ms`.

@@ -26,6 +26,23 @@ test("the end of a scope releases the lock and aborts its signal", async () => {
   assert.equal(await q.withLock("scope", TRY, () => "free"), "free");
 });
 
+test("a signal that is first read after the end of its guard has aborted, with the error of check", async () => {
+  const [released, lost] = [await q.lock("unread-1", HELD), await q.lock("unread-2", HELD)];
+  await released.release();
+  await q.delete(lost.key);
+  await assert.rejects(lost.put("/refused", ""), LockLostError);
+  for (const guard of [released, lost]) {
+    const { signal } = guard;
+    assert.ok(signal.aborted && signal.reason instanceof LockLostError);
+    assert.equal(guard.signal, signal);
+    assert.throws(
+      () => guard.check(),
+      (error) => error === signal.reason,
+    );
+  }
+  await assert.rejects(lost.release(), LockLostError);
+});
+
 test("a listener of the guard's signal may release the guard or close the client", async () => {
   for (const first of ["release", "close"] as const) {
     for (const second of ["release", "close"] as const) {
