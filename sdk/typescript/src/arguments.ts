@@ -1,6 +1,6 @@
 // Checks and converts the arguments of callers. Programs in plain JavaScript have no compiler that does it.
 
-import { randomBytes } from "node:crypto";
+import { randomInt } from "node:crypto";
 import { inspect, types } from "node:util";
 
 import { invalid } from "./errors.js";
@@ -66,5 +66,6 @@ export function choiceOf<K extends string, V>(name: string, given: K, choices: R
 
 /** A positive number of 63 bits. */
 export function randomId(): bigint {
-  return randomBytes(8).readBigUInt64BE() >> 1n || 1n;
+  // Node keeps a pool of random bytes for `randomInt`, but not for `randomBytes`.
+  return (BigInt(randomInt(2 ** 31)) << 32n) | BigInt(randomInt(1, 2 ** 32));
 }

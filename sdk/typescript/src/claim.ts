@@ -60,6 +60,7 @@ const ANSWER_SLACK_MS = 1000;
 /** A hold that ends sooner is not watched, because the watch costs as much as the lock. It starts at the grant. */
 const UNWATCHED_MS = 20;
 const MODES = { exclusive: LockMode.EXCLUSIVE, shared: LockMode.SHARED, permit: LockMode.PERMIT };
+const LOCK_OPTIONS = { ...CAMPAIGN, mode: 0, permits: 0, owner: 0, reentrant: 0, lockDelayMs: 0 };
 const CLEAN_UP: CallPlan = { effect: "idempotent", cleansUp: true };
 
 interface Grant {
@@ -90,6 +91,7 @@ export class Claims {
   readonly #cluster: Cluster;
   readonly #keeper: Keeper;
   readonly #hub: WatchHub;
+  readonly #defaultOwner = defaultOwner();
   /** The reentrant holds and waits that have an owner, by name and owner. */
   readonly #owned = new Map<string, Contender>();
 
@@ -108,7 +110,7 @@ export class Claims {
   }
 
   async #lock(lockName: Bytes, options: LockOptions): Promise<Share> {
-    checkOptions("lock", options, { ...CAMPAIGN, mode: 0, permits: 0, owner: 0, reentrant: 0, lockDelayMs: 0 });
+    checkOptions("lock", options, LOCK_OPTIONS);
     options.signal?.throwIfAborted();
     const [cluster, name, id] = [this.#cluster, bytesOf("the name", lockName), randomId()];
     const mode = choiceOf("mode", options.mode ?? (options.permits === undefined ? "exclusive" : "permit"), MODES);
@@ -125,23 +127,23 @@ export class Claims {
       acquireId: id,
       mode,
       permits,
-      owner: owner || defaultOwner(),
+      owner: owner || this.#defaultOwner,
       lockDelayMs,
       tryOnly: options.waitMs === 0,
     };
     const claim: Claim = {
       label: `lock ${textOf(name)}`,
       ask: (plan, call, fields) =>
-        cluster.call(Lock.method.acquire, plan, call, () => ({
-          ...request,
-          ...fields(),
-          ...(request.tryOnly && { waitMs: 0n }),
-        })),
+        cluster.call(Lock.method.acquire, plan, call, () => {
+          const { ttlMs, waitMs } = fields();
+          return { ttlMs, waitMs: request.tryOnly ? 0n : waitMs, ...request };
+        }),
       withdraw: (call) => cluster.call(Lock.method.release, CLEAN_UP, call, () => ({ name, acquireId: id })),
     };
     const acquire = async (waitMs = options.waitMs): Promise<Share> => {
-      const hold = await traced(textOf(name), () => this.#acquire({ ...options, waitMs }, claim));
-      return new Share({ ...hold, name, id, mode, owner });
+      const { ttlMs, signal } = options;
+      const hold = await traced(textOf(name), () => this.#acquire({ waitMs, ttlMs, signal }, claim));
+      return new Share({ name, id, mode, owner, ...hold });
     };
     return options.reentrant && owner !== "" ? this.#joinOwner(name, mode, options, acquire) : acquire();
   }
@@ -288,7 +290,7 @@ async function traced<H extends Pick<Hold, "tenure" | "token">>(name: string, ac
     throw error;
   });
   wait.end(false);
-  hold.tenure.span = startSpan("quorate.lock.hold", { ...attributes, "quorate.lock.token": String(hold.token) });
+  hold.tenure.span = startSpan("quorate.lock.hold", { "quorate.lock.token": String(hold.token), ...attributes });
   if (hold.tenure.signal.aborted) hold.tenure.span.end(true);
   return hold;
 }

@@ -84,9 +84,9 @@ export interface RunOptions extends Omit<WriteOptions, "signal"> {
 }
 
 /** One call over all its attempts. */
-interface Run extends CallPlan {
+interface Run {
+  readonly effect: CallPlan["effect"];
   readonly signal: Signal | undefined;
-  readonly totalMs: number;
   readonly deadline: number;
   id: IssuedId | undefined;
   /** An attempt was sent whose outcome is unknown. */
@@ -303,7 +303,7 @@ export class Cluster {
     const totalMs = plan.waits ? (options.timeoutMs ?? Infinity) : this.timeoutOf(options);
     const id = options.writeId && plan.effect === "write" ? this.#writeIds.accept(options.writeId) : undefined;
     const { signal } = options;
-    const run: Run = { ...plan, signal, totalMs, deadline: performance.now() + totalMs, id, ambiguous: !!id };
+    const run: Run = { effect: plan.effect, signal, deadline: performance.now() + totalMs, id, ambiguous: !!id };
     const stop = plan.cleansUp ? this.#closed : this.closing;
     let last: Fault | undefined;
     try {

@@ -13,7 +13,7 @@ import { type Client, connectivityState, Metadata, type StatusObject } from "@gr
 
 import type { Addresses } from "./addresses.js";
 import type { Copies } from "./copies.js";
-import { invalid, messageOf } from "./errors.js";
+import { invalid, messageOf, withoutStackFrames } from "./errors.js";
 import { Fault, withoutNotes } from "./fault.js";
 import { Admin, type StatusResponse } from "./gen/quorate/v1/admin_pb.js";
 import { Auth } from "./gen/quorate/v1/auth_pb.js";
@@ -147,14 +147,17 @@ export class Connection {
     const [metadata, patience] = [metadataOf(token), new Watchdog()];
     const countsProgress = isRead && withinMs <= HEADER_MAX_MS;
     if (countsProgress) metadata.set("grpc-timeout", `${Math.max(1, Math.ceil(withinMs))}m`);
-    const call = this.#client.makeUnaryRequest(
-      pathOf(method),
-      (bytes: Buffer) => bytes,
-      (bytes) => this.#decode(method.output, bytes),
-      request,
-      metadata,
-      countsProgress || withinMs > TIMER_MAX_MS ? {} : { deadline: Date.now() + Math.ceil(withinMs) },
-      (error, answer) => (answer ? resolve(answer) : reject(error && this.#faultOf(error, token))),
+    // grpc-js records a stack for each call, which costs a tenth of a read. No error of this library shows it.
+    const call = withoutStackFrames(() =>
+      this.#client.makeUnaryRequest(
+        pathOf(method),
+        (bytes: Buffer) => bytes,
+        (bytes) => this.#decode(method.output, bytes),
+        request,
+        metadata,
+        countsProgress || withinMs > TIMER_MAX_MS ? {} : { deadline: Date.now() + Math.ceil(withinMs) },
+        (error, answer) => (answer ? resolve(answer) : reject(error && this.#faultOf(error, token))),
+      ),
     );
     this.#calls.add(reject);
     const cancel = (reason: unknown): void => {

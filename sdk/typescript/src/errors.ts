@@ -145,6 +145,17 @@ export function withoutMessage(error: unknown): Error {
   return new Error(`${typeOf(error)} (its message is left out, because it may quote a sealed value)${frames.join("")}`);
 }
 
+/** @internal Errors that `task` creates have no stack frames. With frozen built-ins, they keep them. */
+export function withoutStackFrames<T>(task: () => T): T {
+  const limit = Error.stackTraceLimit;
+  Reflect.set(Error, "stackTraceLimit", 0);
+  try {
+    return task();
+  } finally {
+    Reflect.set(Error, "stackTraceLimit", limit);
+  }
+}
+
 /** @internal Whether the cluster could not serve a call for now. */
 export function isOutage(error: unknown): boolean {
   if (!(error instanceof QuorateError)) return false;

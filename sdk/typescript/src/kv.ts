@@ -146,6 +146,8 @@ const { method } = wire.Kv;
 const { EQUAL, NOT_EQUAL, GREATER, LESS } = wire.Compare_Relation;
 const RELATIONS = { "=": EQUAL, "!=": NOT_EQUAL, ">": GREATER, "<": LESS };
 const PUT_FIELDS = { lease: 0, ttlMs: 0, sequential: 0 };
+const PUT_OPTIONS = { ...PUT_FIELDS, expect: 0, ...WRITE_CALL };
+const READ_OPTIONS = { revision: 0, serializable: 0, ...CALL };
 const TARGETS = { value: 0, version: 0, createRevision: 0, modRevision: 0, leaseId: 0 };
 
 /** @internal */
@@ -165,9 +167,9 @@ export class Kv {
   }
 
   async put(key: Bytes, value: Bytes, options: PutOptions): Promise<PutResult> {
-    checkOptions("put", options, { ...PUT_FIELDS, expect: 0, ...WRITE_CALL });
-    const request = { ...putRequest(key, value, options), expect: expectOf(options.expect), fence: this.#fence };
-    const answer = await this.#cluster.call(method.put, WRITE, options, (id) => ({ ...request, id }));
+    checkOptions("put", options, PUT_OPTIONS);
+    const [request, expect, fence] = [putRequest(key, value, options), expectOf(options.expect), this.#fence];
+    const answer = await this.#cluster.call(method.put, WRITE, options, (id) => ({ id, expect, fence, ...request }));
     return { revision: answer.header?.revision ?? 0n, key: textOf(answer.key.length > 0 ? answer.key : request.key) };
   }
 
@@ -254,7 +256,7 @@ export function endOfPrefix(prefix: Uint8Array): Uint8Array {
 }
 
 function readFields(options: ReadOptions) {
-  checkOptions("a read", options, { revision: 0, serializable: 0, ...CALL });
+  checkOptions("a read", options, READ_OPTIONS);
   const { revision = 0n, serializable } = options;
   return { revision: bigintOf("revision", revision), read: { serializable: Boolean(serializable), minRevision: 0n } };
 }

@@ -85,6 +85,14 @@ test("closing the client leaves the outcome of a sent write unknown", async () =
   assert.deepEqual([kind, happened], ["give_up", "unknown"]);
 });
 
+test("a call leaves the program's stack traces on, and its error has one", async () => {
+  using server = await startServer(deny);
+  const limit = Error.stackTraceLimit;
+  await using q = await connect(server.options);
+  assert.match((await failureOf(q.put("/k", "v"))).stack ?? "", /\n +at /);
+  assert.equal(Error.stackTraceLimit, limit);
+});
+
 test("TLS to a server that speaks plain text is named as the cause", async () => {
   await using server = createServer().listen(0, "127.0.0.1");
   await once(server, "listening");
