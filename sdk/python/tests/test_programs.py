@@ -36,6 +36,15 @@ def test_lock_example() -> None:
     assert sorted(map(output_of, programs)) == [f"the counter is {value}\n" for value in (1, 2, 3)]
 
 
+def test_a_plain_program_loads_only_what_it_uses() -> None:
+    code = """
+import quorate, sys
+quorate.connect(timeout=60).cache("/t")
+print({"quorate.aio", "zoneinfo"} & set(sys.modules), quorate.aio.connect.__name__, hasattr(quorate, "other"))
+"""
+    assert output_of(start("-c", code)) == "set() connect False\n"
+
+
 def test_fork() -> None:
     assert output_of(start("-W", "ignore::DeprecationWarning", HOME / "tests/forking.py", "5")) == "done\n"
 

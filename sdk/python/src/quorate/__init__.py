@@ -6,7 +6,9 @@
 Start at `connect` and `Client`. `quorate.aio` has the same for asyncio, and `quorate.testing` starts a test member.
 """
 
-from quorate import aio
+import importlib
+from typing import TYPE_CHECKING
+
 from quorate._errors import (
     AccessDenied,
     Closed,
@@ -51,6 +53,17 @@ from quorate._types import (
     RegistrationState,
     Tree,
 )
+
+if TYPE_CHECKING:
+    from quorate import aio
+else:
+
+    def __getattr__(name: str) -> object:
+        """Loads `quorate.aio` at its first use, so a plain program starts sooner."""
+        if name == "aio":
+            return importlib.import_module("quorate.aio")
+        raise AttributeError(f"module 'quorate' has no attribute {name!r}")
+
 
 __version__ = "0.7.0"
 __all__ = [

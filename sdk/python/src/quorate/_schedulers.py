@@ -8,7 +8,6 @@ from __future__ import annotations
 import inspect
 import re
 from datetime import datetime, timedelta, tzinfo
-from zoneinfo import ZoneInfo
 
 from quorate._errors import InvalidArgument
 from quorate._runs import LastRun
@@ -24,6 +23,9 @@ _EARLY_MAX_MS = 15_000
 
 class Periods:
     def __init__(self, period_ms: int, zone: tzinfo | str | None, skew_ms: int = 0) -> None:
+        # Few programs need this module, and its import is slow.
+        from zoneinfo import ZoneInfo
+
         self._period_ms, self._skew_ms = period_ms, skew_ms
         try:
             self._zone = zone if zone is None or isinstance(zone, tzinfo) else ZoneInfo(zone)
