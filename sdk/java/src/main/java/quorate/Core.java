@@ -53,6 +53,7 @@ final class Core {
     final Settings settings;
     final Loop loop = new Loop();
     final Transport transport = new Transport(loop);
+    final DelayedTasks unwatchedHolds = new DelayedTasks(loop, Hold.UNWATCHED_MS);
     final WriteIds writeIds = new WriteIds();
     final Set<Call<?, ?>> calls = ConcurrentHashMap.newKeySet();
     final Endpoints endpoints;

@@ -24,6 +24,12 @@ import quorate.internal.v1.WatchCreate;
  * final.
  */
 final class Hold implements Core.Resource, Watches.Sink {
+    /**
+     * A hold that ends sooner is not watched, because the watch would cost as much as the lock. The watch starts at the
+     * revision of the grant, so it also reports an earlier deletion.
+     */
+    static final long UNWATCHED_MS = 20;
+
     /** After the watch of the key was refused, it is tried again after this time. */
     private static final long WATCH_PAUSE_MS = 2000;
 
@@ -66,6 +72,7 @@ final class Hold implements Core.Resource, Watches.Sink {
 
     // Only the loop uses these.
     private final Loop.Timer forgetting;
+    private final Runnable firstWatch = this::watchSinceGrant;
     private Watches.Entry watch;
     private boolean stopped;
     private boolean warned;
@@ -93,7 +100,7 @@ final class Hold implements Core.Resource, Watches.Sink {
         }
         core.keeper.add(this, fresh ? ttlMs / 3 - asked.ageMs() : 0);
         if (key != null) {
-            watchKey(key.header().getRevision() + 1);
+            core.unwatchedHolds.add(firstWatch);
         }
     }
 
@@ -371,6 +378,7 @@ final class Hold implements Core.Resource, Watches.Sink {
     private void stop() {
         stopped = true;
         core.keeper.remove(this);
+        core.unwatchedHolds.remove(firstWatch);
         if (watch != null) {
             watch.cancel();
         }
@@ -380,6 +388,10 @@ final class Hold implements Core.Resource, Watches.Sink {
                 forgetting.set(ttlMs, () -> core.forget(this));
             }
         }
+    }
+
+    private void watchSinceGrant() {
+        watchKey(key.header().getRevision() + 1);
     }
 
     private void watchKey(long startRevision) {

@@ -212,6 +212,16 @@ class LockTest extends WithMember {
     }
 
     @Test
+    void aHoldNoticesADeletionBeforeItsWatchBegan() {
+        Guard guard = q.lock("early").ttl(LONG).acquire();
+        q.delete(guard.key());
+        guard.lost().join();
+        var late = new Hold(q.core, "lock early", guard.hold.leaseId, LONG.toMillis(), guard.hold.key);
+        q.core.loop.run(() -> late.begin(Moment.now()));
+        assertTrue(late.lost.join().getMessage().contains("its key was deleted"));
+    }
+
+    @Test
     void aRepeatAfterALossTellsThatTheWriteWasApplied() {
         Guard guard = q.lock("repeated").ttl(LONG).acquire();
         Put put = Put.of("/repeated", "1").repeat(q.core.writeIds.next());
