@@ -31,12 +31,15 @@ public sealed class Guard extends Writes implements AutoCloseable permits Leader
     private final AtomicBoolean closed = new AtomicBoolean();
     private final CompletableFuture<Void> closeDone = new CompletableFuture<>();
 
-    /** Guards the next three fields. Users may lock the guard itself. */
+    /** Guards the next four fields. Users may lock the guard itself. */
     private final Object signals = new Object();
 
     private boolean signalled;
     private boolean endedInTime;
     private boolean working;
+
+    /** A user has asked for {@link #lost}. Otherwise a close in time needs no callback thread. */
+    private boolean observed;
 
     Guard(Core core, Hold hold) {
         super(core, hold);
@@ -44,19 +47,23 @@ public sealed class Guard extends Writes implements AutoCloseable permits Leader
 
     /** Any thread may call this. Only the first call has an effect. A null says that the guard was closed in time. */
     final void signal(Failure why) {
+        boolean tell;
         synchronized (signals) {
             if (signalled) {
                 return;
             }
             signalled = true;
             endedInTime = why == null;
+            tell = observed || !endedInTime;
             if (working && why != null) {
                 thread.interrupt();
             }
         }
         // A program may drop a lost guard without closing it.
         core.scopes.remove(this);
-        core.loop.callback(why == null ? () -> lost.cancel(false) : () -> lost.complete(why.exception()));
+        if (tell) {
+            core.loop.callback(why == null ? () -> lost.cancel(false) : () -> lost.complete(why.exception()));
+        }
     }
 
     /** Unlike {@link #isHeld}, this does not count a close in time. */
@@ -155,6 +162,12 @@ public sealed class Guard extends Writes implements AutoCloseable permits Leader
      * <p>The guard keeps each returned future until it completes or is cancelled. A loop should call {@link #isHeld}.
      */
     public final CompletableFuture<QuorateException> lost() {
+        synchronized (signals) {
+            if (endedInTime && !observed) {
+                lost.cancel(false);
+            }
+            observed = true;
+        }
         return Core.copy(lost);
     }
 

@@ -363,7 +363,9 @@ final class Hold implements Core.Resource, Watches.Sink {
             }
             core.cleanUp(() -> revoke(leaseId), ttlMs);
         }
-        core.loop.callback(() -> lost.cancel(false));
+        if (key == null) {
+            core.loop.callback(() -> lost.cancel(false));
+        }
         released.complete(null);
     }
 

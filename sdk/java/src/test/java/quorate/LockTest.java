@@ -35,6 +35,18 @@ class LockTest extends WithMember {
     }
 
     @Test
+    void aCloseInTimeFailsEarlierAndLaterFuturesOfTheLoss() {
+        Guard observed = q.lock("in-time").ttl(LONG).acquire();
+        var earlier = observed.lost();
+        observed.close();
+        Guard unobserved = q.lock("in-time").ttl(LONG).acquire();
+        unobserved.close();
+        for (var lost : List.of(earlier, observed.lost(), unobserved.lost(), unobserved.lost())) {
+            assertThrows(CompletionException.class, lost::join);
+        }
+    }
+
+    @Test
     void aNestedLockFailsUnlessItIsReentrant() {
         LockBuilder lock = q.lock("nested").ttl(LONG);
         var error = assertThrows(QuorateException.class, () -> lock.call(outer -> lock.acquire()));
