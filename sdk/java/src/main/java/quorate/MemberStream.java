@@ -224,7 +224,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
 
         @Override
         public void onMessage(A message) {
-            core.loop.run(() -> {
+            core.transport.runOnLoop(() -> {
                 if (!equals(current)) {
                     return;
                 }

@@ -2,6 +2,7 @@ package quorate;
 
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import quorate.internal.grpc.ManagedChannel;
@@ -9,6 +10,7 @@ import quorate.internal.grpc.StatusRuntimeException;
 import quorate.internal.grpc.internal.SharedResourceHolder;
 import quorate.internal.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.ChannelOption;
+import quorate.internal.grpc.netty.shaded.io.netty.channel.EventLoop;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.EventLoopGroup;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.local.LocalAddress;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.local.LocalChannel;
@@ -45,7 +47,8 @@ final class Transport {
 
     private static final AtomicBoolean WARM = new AtomicBoolean();
 
-    final EventLoopGroup thread = SharedResourceHolder.get(SHARED);
+    private final EventLoopGroup group = SharedResourceHolder.get(SHARED);
+    final EventLoop thread = group.next();
     private final Loop loop;
     private long beatAtMs = Loop.nowMs();
     private long countedMs;
@@ -70,8 +73,26 @@ final class Transport {
         return timer;
     }
 
+    /** Like {@link Loop#run}, for a task that follows an answer. A user's thread never takes the place of the loop. */
+    void runOnLoop(Runnable task) {
+        if (thread.inEventLoop()) {
+            loop.runHereIfIdle(task);
+        } else {
+            loop.run(task);
+        }
+    }
+
+    /** Runs a task of the loop that sends a request, and so wakes this thread anyway. Later tasks may overtake it. */
+    void sendOnLoop(Runnable task) {
+        try {
+            thread.execute(() -> loop.runHereIfIdle(task));
+        } catch (RejectedExecutionException closed) {
+            // A closed client drops its tasks.
+        }
+    }
+
     void close() {
-        SharedResourceHolder.release(SHARED, thread);
+        SharedResourceHolder.release(SHARED, group);
     }
 
     private void schedule(long delayMs, long atMs, Runnable task, CompletableFuture<Void> timer) {
