@@ -3,11 +3,8 @@ package quorate;
 import java.util.Collection;
 import java.util.Collections;
 import java.util.List;
-import java.util.NavigableMap;
 import java.util.NoSuchElementException;
-import java.util.Objects;
 import java.util.Optional;
-import java.util.TreeMap;
 import java.util.TreeSet;
 import quorate.internal.google.protobuf.ByteString;
 import quorate.internal.v1.Event;
@@ -17,11 +14,11 @@ import quorate.internal.v1.WatchResponse;
 /** The keys of a {@link Cache} at one revision. It is immutable, and never shows a part of a transaction. */
 public final class Tree {
     final long clusterId;
-    private final NavigableMap<ByteString, KeyValue> keys;
+    private final SortedKeys keys;
     private final long revision;
     private final long generation;
 
-    Tree(NavigableMap<ByteString, KeyValue> keys, long clusterId, long revision, long generation) {
+    Tree(SortedKeys keys, long clusterId, long revision, long generation) {
         this.keys = keys;
         this.clusterId = clusterId;
         this.revision = revision;
@@ -29,44 +26,37 @@ public final class Tree {
     }
 
     static Tree of(WatchResponse copy) {
-        var keys = new TreeMap<ByteString, KeyValue>(ByteString.unsignedLexicographicalComparator());
-        copy.getEventsList().forEach(event -> keys.put(event.getKv().getKey(), new KeyValue(event.getKv())));
+        SortedKeys keys = SortedKeys.of(copy.getEventsList());
         return new Tree(keys, copy.getHeader().getClusterId(), copy.getHeader().getRevision(), 0);
     }
 
     WatchResponse toCopy() {
         var copy = WatchResponse.newBuilder()
                 .setHeader(Header.newBuilder().setClusterId(clusterId).setRevision(revision));
-        keys.values().forEach(kv -> copy.addEvents(Event.newBuilder().setKv(kv.wire)));
+        keys.forEach(kv -> copy.addEvents(Event.newBuilder().setKv(kv.wire)));
         return copy.build();
     }
 
     /** This tree with the changes of a candidate. */
     Tree with(List<Event> changes) {
-        var changed = new TreeMap<>(keys);
-        for (Event change : changes) {
-            if (change.getKind() == Event.Kind.DELETE) {
-                changed.remove(change.getKv().getKey());
-            } else {
-                changed.put(change.getKv().getKey(), new KeyValue(change.getKv()));
-            }
-        }
-        return new Tree(changed, clusterId, revision, generation);
+        return new Tree(keys.with(changes), clusterId, revision, generation);
     }
 
     /** The keys that only one tree has, or whose values differ, in byte order. */
     List<String> differences(Tree other) {
-        var names = new TreeSet<>(keys.navigableKeySet());
-        names.addAll(other.keys.keySet());
-        return names.stream()
-                .filter(name -> !Objects.equals(valueOf(name), other.valueOf(name)))
-                .map(ByteString::toStringUtf8)
-                .toList();
+        var names = new TreeSet<>(SortedKeys.ORDER);
+        addUnmatched(other, names);
+        other.addUnmatched(this, names);
+        return names.stream().map(ByteString::toStringUtf8).toList();
     }
 
-    private ByteString valueOf(ByteString key) {
-        KeyValue kv = keys.get(key);
-        return kv == null ? null : kv.wire.getValue();
+    private void addUnmatched(Tree other, Collection<ByteString> names) {
+        for (KeyValue kv : keys) {
+            KeyValue match = other.keys.get(kv.wire.getKey());
+            if (match == null || !match.wire.getValue().equals(kv.wire.getValue())) {
+                names.add(kv.wire.getKey());
+            }
+        }
     }
 
     /** Returns the revision of the store that this tree shows. */
@@ -101,6 +91,6 @@ public final class Tree {
 
     /** Returns all keys in byte order. */
     public Collection<KeyValue> all() {
-        return Collections.unmodifiableCollection(keys.values());
+        return Collections.unmodifiableCollection(keys);
     }
 }

@@ -1,16 +1,14 @@
 package quorate;
 
-import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.NavigableMap;
-import java.util.TreeMap;
 import quorate.internal.google.protobuf.ByteString;
 import quorate.internal.v1.Event;
 
 /**
- * Turns the changes of a cache into immutable trees. A new tree copies all keys, so its first reader builds it. The loop
- * only records changes, and a large cache cannot delay the renewal of a lease.
+ * Turns the changes of a cache into immutable trees. The first reader of a tree builds it. The loop only records
+ * changes, so a large cache cannot delay the renewal of a lease.
  */
 final class Trees {
     /** Without readers, a callback thread builds a tree after this many changed keys. That frees the deleted ones. */
@@ -21,8 +19,10 @@ final class Trees {
     /** Guards {@link #keys} and {@link #built}. The loop never takes it. */
     private final Object building = new Object();
 
-    private NavigableMap<ByteString, KeyValue> keys = new TreeMap<>(ByteString.unsignedLexicographicalComparator());
-    private Map<ByteString, Event> changed = new HashMap<>();
+    private SortedKeys keys = SortedKeys.EMPTY;
+
+    /** Keeps the order of arrival, in which a whole state is already sorted. */
+    private Map<ByteString, Event> changed = new LinkedHashMap<>();
 
     /** {@link #changed} is the whole state. */
     private boolean replaces;
@@ -53,7 +53,7 @@ final class Trees {
         clusterId = newClusterId;
         generation++;
         replaces = true;
-        changed = new HashMap<>();
+        changed = new LinkedHashMap<>();
         change(newRevision, state);
     }
 
@@ -83,25 +83,14 @@ final class Trees {
                 ofCluster = clusterId;
                 atRevision = revision;
                 atGeneration = generation;
-                changed = new HashMap<>();
+                changed = new LinkedHashMap<>();
                 replaces = false;
                 scheduled = false;
                 outdated = false;
             }
-            if (isWhole || !events.isEmpty()) {
-                keys = isWhole ? new TreeMap<>(keys.comparator()) : new TreeMap<>(keys);
-                events.forEach(this::apply);
-            }
+            keys = isWhole ? SortedKeys.of(events.values()) : keys.with(events.values());
             built = new Tree(keys, ofCluster, atRevision, atGeneration);
             return built;
-        }
-    }
-
-    private void apply(ByteString key, Event event) {
-        if (event.getKind() == Event.Kind.DELETE) {
-            keys.remove(key);
-        } else {
-            keys.put(key, new KeyValue(event.getKv()));
         }
     }
 }
