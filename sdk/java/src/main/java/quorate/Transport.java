@@ -47,6 +47,14 @@ final class Transport {
 
     private static final AtomicBoolean WARM = new AtomicBoolean();
 
+    /** Nearly every call cancels a timer. The usual cancel of a future would fill a stack trace each time. */
+    private static final class Timer extends CompletableFuture<Void> {
+        @Override
+        public boolean cancel(boolean mayInterrupt) {
+            return complete(null);
+        }
+    }
+
     private final EventLoopGroup group = SharedResourceHolder.get(SHARED);
     final EventLoop thread = group.next();
     private final Loop loop;
@@ -68,7 +76,7 @@ final class Transport {
 
     /** Like {@link Loop#after}, by this clock. */
     Future<?> after(long delayMs, Runnable task) {
-        var timer = new CompletableFuture<Void>();
+        var timer = new Timer();
         schedule(delayMs, nowMs() + delayMs, task, timer);
         return timer;
     }
@@ -104,7 +112,7 @@ final class Transport {
                 task.run();
             }
         });
-        Core.when(timer, (done, cancelled) -> step.cancel(false));
+        Core.when(timer, (done, error) -> step.cancel(false));
     }
 
     private synchronized void beat() {
