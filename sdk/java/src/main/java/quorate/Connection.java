@@ -3,8 +3,8 @@ package quorate;
 import java.io.IOException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.LongSupplier;
 import quorate.QuorateException.Happened;
 import quorate.internal.grpc.Attributes;
 import quorate.internal.grpc.CallOptions;
@@ -222,33 +222,46 @@ final class Connection {
 
     /** Sends one request. A timeout of 0 means none. */
     <Q, A> Exchange<A> unary(MethodDescriptor<Q, A> method, Q request, Metadata headers, long timeoutMs) {
-        return exchange(method, request, headers, new Traffic(), timeoutMs);
+        return timed(method, request, headers, new Traffic(), timeoutMs, () -> Loop.NEVER_MS);
     }
 
     /** Like {@link #unary}, but the timeout starts again whenever bytes of the answer arrive. */
     <Q, A> Exchange<A> read(MethodDescriptor<Q, A> method, Q request, Metadata headers, long timeoutMs) {
         var traffic = new Traffic();
+        return timed(method, request, headers, traffic, timeoutMs, () -> traffic.heardAtMs);
+    }
+
+    /** A deadline of gRPC would wake the transport's thread once more for each call, and cannot start again. */
+    private <Q, A> Exchange<A> timed(
+            MethodDescriptor<Q, A> method,
+            Q request,
+            Metadata headers,
+            Traffic traffic,
+            long timeoutMs,
+            LongSupplier restartedAtMs) {
+        if (timeoutMs == 0) {
+            return exchange(method, request, headers, traffic);
+        }
         headers.put(TIMEOUT, Math.min(timeoutMs, TIMEOUT_MAX_MS) + "m");
-        Exchange<A> exchange = exchange(method, request, headers, traffic, 0);
-        endIfStalled(exchange, traffic, timeoutMs, timeoutMs);
+        Exchange<A> exchange = exchange(method, request, headers, traffic);
+        endIfLate(exchange, restartedAtMs, timeoutMs, timeoutMs);
         Core.when(exchange, (answer, error) -> exchange.timer.cancel(false));
         return exchange;
     }
 
-    private void endIfStalled(Exchange<?> exchange, Traffic traffic, long timeoutMs, long afterMs) {
+    private void endIfLate(Exchange<?> exchange, LongSupplier restartedAtMs, long timeoutMs, long afterMs) {
         exchange.timer = core.transport.after(afterMs, () -> {
-            long leftMs = traffic.heardAtMs + timeoutMs - core.transport.nowMs();
+            long leftMs = restartedAtMs.getAsLong() + timeoutMs - core.transport.nowMs();
             if (leftMs > 0) {
-                endIfStalled(exchange, traffic, timeoutMs, leftMs);
+                endIfLate(exchange, restartedAtMs, timeoutMs, leftMs);
             } else {
                 exchange.call.cancel("no answer in time", null);
             }
         });
     }
 
-    private <Q, A> Exchange<A> exchange(
-            MethodDescriptor<Q, A> method, Q request, Metadata headers, Traffic traffic, long timeoutMs) {
-        ClientCall<Q, A> call = newCall(method, traffic, timeoutMs);
+    private <Q, A> Exchange<A> exchange(MethodDescriptor<Q, A> method, Q request, Metadata headers, Traffic traffic) {
+        ClientCall<Q, A> call = newCall(method, traffic);
         var exchange = new Exchange<>(call);
         call.start(
                 new ClientCall.Listener<>() {
@@ -270,19 +283,19 @@ final class Connection {
                     }
                 },
                 headers);
-        call.request(1);
         call.sendMessage(request);
         call.halfClose();
+        // This wakes the transport's thread too. Any earlier, that thread would find nothing to send, and sleep again.
+        call.request(1);
         return exchange;
     }
 
-    <Q, A> ClientCall<Q, A> newCall(MethodDescriptor<Q, A> method, Traffic traffic, long timeoutMs) {
+    <Q, A> ClientCall<Q, A> newCall(MethodDescriptor<Q, A> method, Traffic traffic) {
         CallOptions options = defaults.withStreamTracerFactory(traffic);
         // The caller may be serving a gRPC request. Its end must not cancel a login that other callers share.
         Context callers = Context.ROOT.attach();
         try {
-            return channel.newCall(
-                    method, timeoutMs == 0 ? options : options.withDeadlineAfter(timeoutMs, TimeUnit.MILLISECONDS));
+            return channel.newCall(method, options);
         } finally {
             Context.ROOT.detach(callers);
         }

@@ -205,7 +205,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
             heardAtMs = core.transport.nowMs();
             Metadata headers = Connection.headers(token);
             headers.put(IDLE, "1000");
-            call = connection.newCall(method, traffic, 0);
+            call = connection.newCall(method, traffic);
             call.start(this, headers);
             call.request(READ_AHEAD);
             opened(connection);

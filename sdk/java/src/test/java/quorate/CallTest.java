@@ -5,6 +5,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.google.protobuf.Any;
+import io.grpc.Context;
+import io.grpc.Deadline;
 import io.grpc.Server;
 import io.grpc.Status;
 import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
@@ -16,8 +18,11 @@ import java.net.InetSocketAddress;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -49,6 +54,8 @@ class CallTest {
     /** The answers of the member to the next writes. */
     private final Queue<Exception> answers = new ConcurrentLinkedQueue<>();
 
+    private final BlockingQueue<Deadline> deadlines = new LinkedBlockingQueue<>();
+
     private Server server;
     private Quorate q;
 
@@ -59,7 +66,11 @@ class CallTest {
                 .addService(new KvGrpc.KvImplBase() {
                     @Override
                     public void put(PutRequest request, StreamObserver<PutResponse> answer) {
-                        answer.onError(answers.remove());
+                        if (request.getKey().toStringUtf8().equals("/silent")) {
+                            deadlines.add(Context.current().getDeadline());
+                        } else {
+                            answer.onError(answers.remove());
+                        }
                     }
                 })
                 .addService(new ElectionGrpc.ElectionImplBase() {
@@ -125,6 +136,13 @@ class CallTest {
             assertEquals(
                     Happened.NO, refused(ErrorDetail.Kind.PRECONDITION, repeat).happened());
         }
+    }
+
+    @Test
+    void aWriteTellsTheMemberItsDeadline() throws InterruptedException {
+        var put = q.putAsync(Put.of("/silent", ""));
+        assertTrue(deadlines.take().timeRemaining(TimeUnit.SECONDS) < 60);
+        put.cancel(false);
     }
 
     @Test
