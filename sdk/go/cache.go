@@ -7,8 +7,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"maps"
-	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -18,7 +16,7 @@ import (
 
 // Tree is the state of a subtree at one revision. It never changes.
 type Tree struct {
-	keys     map[string]*KeyValue
+	keys     *index
 	revision int64
 	reloads  int
 	cluster  uint64
@@ -35,19 +33,22 @@ func (t *Tree) Revision() int64 { return t.revision }
 func (t *Tree) Reloads() int { return t.reloads }
 
 // Len returns the number of keys.
-func (t *Tree) Len() int { return len(t.keys) }
+func (t *Tree) Len() int { return t.keys.len() }
 
 // Get returns a key by its whole path, and whether it exists.
 func (t *Tree) Get(key string) (KeyValue, bool) {
-	stored := t.keys[key]
+	stored := t.keys.get(key)
 	if stored == nil {
 		return KeyValue{}, false
 	}
-	kv := *stored
+	return t.opened(*stored), true
+}
+
+func (t *Tree) opened(kv KeyValue) KeyValue {
 	if t.unsealer != nil {
 		kv.Value = t.unsealer.open(kv)
 	}
-	return kv, true
+	return kv
 }
 
 // Text returns the value of a key, or "" if it does not exist.
@@ -59,8 +60,8 @@ func (t *Tree) Text(key string) string {
 // All yields the keys in byte order.
 func (t *Tree) All() iter.Seq[KeyValue] {
 	return func(yield func(KeyValue) bool) {
-		for _, key := range slices.Sorted(maps.Keys(t.keys)) {
-			if kv, _ := t.Get(key); !yield(kv) {
+		for kv := range t.keys.all {
+			if !yield(t.opened(*kv)) {
 				return
 			}
 		}
@@ -71,9 +72,9 @@ func (t *Tree) All() iter.Seq[KeyValue] {
 func (t *Tree) applyEvents(events []*pb.Event) {
 	for _, event := range events {
 		if kv := keyValue(event.Kv); event.Kind == pb.Event_DELETE {
-			delete(t.keys, kv.Key)
+			t.keys = t.keys.without(kv.Key)
 		} else {
-			t.keys[kv.Key] = &kv
+			t.keys = t.keys.with(&kv)
 		}
 	}
 }
@@ -81,7 +82,7 @@ func (t *Tree) applyEvents(events []*pb.Event) {
 // wire returns the form of the tree in a copy.
 func (t *Tree) wire() proto.Message {
 	state := &pb.RangeResponse{Header: &pb.Header{ClusterId: t.cluster, Revision: t.revision}}
-	for _, kv := range t.keys {
+	for kv := range t.keys.all {
 		stored := &pb.KeyValue{
 			Key: []byte(kv.Key), Value: []byte(kv.Value), Version: kv.Version, LeaseId: kv.LeaseID,
 			CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision,
@@ -100,11 +101,11 @@ func readTree(file *copyFile) *Tree {
 	if !file.read(&state) {
 		return nil
 	}
-	t := &Tree{keys: map[string]*KeyValue{}, revision: state.Header.GetRevision(), cluster: state.Header.GetClusterId()}
-	for _, kv := range state.Kvs {
-		t.keys[string(kv.Key)] = optionalKeyValue(kv)
+	kvs := make([]*KeyValue, len(state.Kvs))
+	for i, kv := range state.Kvs {
+		kvs[i] = optionalKeyValue(kv)
 	}
-	return t
+	return &Tree{keys: newIndex(kvs), revision: state.Header.GetRevision(), cluster: state.Header.GetClusterId()}
 }
 
 // Cache holds a path and all paths below it. During an outage or after a refusal, it keeps the last state and tries again.
@@ -117,8 +118,7 @@ type Cache struct {
 	configOnly bool // The member leaves out the keys of locks, elections and jobs.
 
 	mu       sync.Mutex
-	live     Tree                 // Its map changes in place.
-	frozen   map[string]*KeyValue // A copy of that map for snapshots, made on demand. Nil after a change.
+	live     Tree
 	changes  uint64
 	failure  *Error // Why the cache has ended.
 	stale    *Error
@@ -217,13 +217,17 @@ func (c *Cache) apply(u update) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if u.snapshot {
-		c.live.keys = make(map[string]*KeyValue, len(u.events))
+		kvs := make([]*KeyValue, len(u.events))
+		for i, event := range u.events {
+			kvs[i] = optionalKeyValue(event.Kv)
+		}
+		c.live.keys = newIndex(kvs)
 		c.live.reloads++
 		c.live.cluster, c.live.copied = c.sub.cluster, nil
+	} else {
+		c.live.applyEvents(u.events)
 	}
-	c.live.applyEvents(u.events)
 	if u.snapshot || len(u.events) > 0 {
-		c.frozen = nil
 		c.changes++
 		c.file.touch()
 	}
@@ -247,15 +251,11 @@ func (c *Cache) cluster() uint64 {
 }
 
 func (c *Cache) freeze() *Tree {
-	if c.frozen == nil {
-		c.frozen = maps.Clone(c.live.keys)
-	}
 	tree := c.live
-	tree.keys = c.frozen
 	return &tree
 }
 
-// Snapshot returns the present state. The first snapshot after a change copies the index of the keys.
+// Snapshot returns the present state. It copies no keys.
 func (c *Cache) Snapshot() *Tree {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -6,7 +6,6 @@ package quorate
 
 import (
 	"cmp"
-	"maps"
 	"time"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
@@ -114,8 +113,6 @@ func (c *Config[T]) judgeCandidate() {
 		return
 	}
 	tree := *c.seen
-	tree.keys = make(map[string]*KeyValue, len(c.seen.keys))
-	maps.Copy(tree.keys, c.seen.keys)
 	tree.applyEvents(held.changes)
 	parsed, failure := c.read(&tree)
 	if failure != nil && held.fault == "" {

@@ -262,17 +262,22 @@ func (c *Config[T]) report() {
 }
 
 func differingKeys(before, after *Tree) (keys []string) {
-	for key, kv := range after.keys {
-		if old := before.keys[key]; old == nil || old.Value != kv.Value {
-			keys = append(keys, key)
+	old := slices.Collect(before.keys.all)
+	for kv := range after.keys.all {
+		for ; len(old) > 0 && old[0].Key < kv.Key; old = old[1:] {
+			keys = append(keys, old[0].Key)
+		}
+		existed := len(old) > 0 && old[0].Key == kv.Key
+		if !existed || old[0].Value != kv.Value {
+			keys = append(keys, kv.Key)
+		}
+		if existed {
+			old = old[1:]
 		}
 	}
-	for key := range before.keys {
-		if after.keys[key] == nil {
-			keys = append(keys, key)
-		}
+	for _, kv := range old {
+		keys = append(keys, kv.Key)
 	}
-	slices.Sort(keys)
 	return keys
 }
 

@@ -50,12 +50,12 @@ type node struct {
 
 func decodeTree[T any](tree *Tree, path string) (value T, err error) {
 	root := &node{key: strings.TrimSuffix(path, "/"), opener: tree.unsealer.opener}
-	for key, kv := range tree.keys {
-		if kv.Value == "" && strings.HasSuffix(key, "/") {
+	for kv := range tree.keys.all {
+		if kv.Value == "" && strings.HasSuffix(kv.Key, "/") {
 			continue // A folder of Consul.
 		}
 		at := root
-		for name := range strings.FieldsFuncSeq(strings.TrimPrefix(key, root.key), func(r rune) bool { return r == '/' }) {
+		for name := range strings.FieldsFuncSeq(strings.TrimPrefix(kv.Key, root.key), func(r rune) bool { return r == '/' }) {
 			at = at.child(name)
 			at.isKey = true
 		}

@@ -22,7 +22,7 @@ func TestSlowListenerSkipsToTheNewestValue(t *testing.T) {
 		synctest.Wait()
 		change := func(revision int64, text, below string) weak.Pointer[Tree] {
 			tree := treeAt(revision, text)
-			tree.keys["/c/below"] = &KeyValue{Value: below}
+			tree.keys = tree.keys.with(&KeyValue{Key: "/c/below", Value: below})
 			c.take(tree)
 			return weak.Make(tree)
 		}

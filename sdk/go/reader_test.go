@@ -17,7 +17,7 @@ import (
 )
 
 func treeAt(revision int64, text string) *Tree {
-	return &Tree{revision: revision, keys: map[string]*KeyValue{"/c": {Key: "/c", Value: text}}}
+	return &Tree{revision: revision, keys: newIndex([]*KeyValue{{Key: "/c", Value: text}})}
 }
 
 // offlineConfig has the value 1. respond plays the member.

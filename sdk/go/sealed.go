@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -204,17 +203,16 @@ func (t *Tree) WithoutOpenedByExec() *Tree {
 		return t
 	}
 	rest := *t
-	rest.keys = maps.Clone(t.keys)
-	for key, stored := range t.keys {
-		hasKey := func(path string) bool { return strings.HasPrefix(key+"/", strings.TrimSuffix(path, "/")+"/") }
+	for stored := range t.keys.all {
+		hasKey := func(path string) bool { return strings.HasPrefix(stored.Key+"/", strings.TrimSuffix(path, "/")+"/") }
 		if !slices.ContainsFunc(t.unsealer.client.openedPaths, hasKey) {
 			continue
 		}
 		kv, remains := *stored, false
 		if kv.Value, remains = sealed.LeaveOut(kv.Value); remains {
-			rest.keys[key] = &kv
+			rest.keys = rest.keys.with(&kv)
 		} else {
-			delete(rest.keys, key)
+			rest.keys = rest.keys.without(kv.Key)
 		}
 	}
 	return &rest

@@ -25,9 +25,9 @@ func readTable[T any](t *testing.T, name string) (cases []T) {
 }
 
 func decodeKeys[T any](keys map[string]string) (T, error) {
-	tree := &Tree{keys: map[string]*KeyValue{}, unsealer: &unsealer{opener: sealed.NewOpener("")}}
+	tree := &Tree{unsealer: &unsealer{opener: sealed.NewOpener("")}}
 	for key, value := range keys {
-		tree.keys[key] = &KeyValue{Key: key, Value: value}
+		tree.keys = tree.keys.with(&KeyValue{Key: key, Value: value})
 	}
 	return decodeTree[T](tree, "/c")
 }
