@@ -13,7 +13,7 @@ export GORACE := atexit_sleep_ms=0
 export GOWORK := off
 
 PROTO_DIR := ../../proto
-PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common config discovery election kv lease lock watch)
+PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth batch cluster common config discovery election kv lease lock watch)
 MODULE := quorate.invalid/quorate
 ARCHIVE := $(OUT)/dist/quorate-go-$(shell sed -n 's/^const Version = "\(.*\)"/\1/p' doc.go).tar.gz
 STUBS := internal/quoratev1

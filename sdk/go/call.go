@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
@@ -39,7 +38,7 @@ type request func(ctx context.Context, cn *conn) error
 
 func unary(method string, in, out any) request {
 	return func(ctx context.Context, cn *conn) error {
-		err := cn.channel.Invoke(ctx, method, in, out, grpc.StaticMethod())
+		err := cn.invoke(ctx, method, in, out)
 		if read, ok := in.(interface{ GetRead() *pb.ReadOptions }); err == nil && (!ok || !read.GetRead().GetSerializable()) {
 			cn.client.monitor.sawQuorum()
 		}
