@@ -2,23 +2,22 @@
 
 A file has a line with the format, the SHA-256 of the rest, and a snapshot as a member sends it, with the cluster's id.
 Processes may share the folder, because a file is replaced by a rename. A damaged file counts as none.
-
-Most programs keep no copies, so `hashlib` and `tempfile` are imported only when they are needed.
 """
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import os
+import tempfile
 from pathlib import Path
 
 from quorate._io import log
 from quorate._settings import Settings
 
 _FORMAT = b"quorate copy 1\n"
-_SHA256_BYTES = 32
-_HEAD_BYTES = len(_FORMAT) + _SHA256_BYTES
+_HEAD_BYTES = len(_FORMAT) + hashlib.sha256().digest_size
 
 
 class Copies:
@@ -29,7 +28,7 @@ class Copies:
     def file(self, *subject: str) -> Path | None:
         settings = self._settings
         name = json.dumps([sorted(settings.endpoints), settings.user, *subject])
-        return settings.cache_dir and settings.cache_dir / f"{_sha256(name.encode()).hex()[:32]}.python"
+        return settings.cache_dir and settings.cache_dir / f"{hashlib.sha256(name.encode()).hexdigest()[:32]}.python"
 
     def read(self, file: Path) -> bytes | None:
         try:
@@ -40,8 +39,6 @@ class Copies:
         return state if content.startswith(_head(state)) else None
 
     def write(self, file: Path, state: bytes) -> None:
-        import tempfile
-
         temporary = None
         try:
             file.parent.mkdir(0o700, parents=True, exist_ok=True)
@@ -61,10 +58,4 @@ class Copies:
 
 
 def _head(state: bytes) -> bytes:
-    return _FORMAT + _sha256(state)
-
-
-def _sha256(data: bytes) -> bytes:
-    import hashlib
-
-    return hashlib.sha256(data).digest()
+    return _FORMAT + hashlib.sha256(state).digest()
