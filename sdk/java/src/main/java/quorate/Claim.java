@@ -150,7 +150,7 @@ final class Claim<Q, A> implements Core.Resource {
             result.completeExceptionally(Failure.CLOSED.thrown());
             return;
         }
-        core.transport.sendOnLoop(() -> {
+        core.loop.run(() -> {
             if (protocol.terms().sharing() != null) {
                 core.all(Hold.class).forEach(this::join);
             }
@@ -179,12 +179,7 @@ final class Claim<Q, A> implements Core.Resource {
             var attempt = new Attempt(core.endpoints.pick());
             current = attempt;
             step.set(Math.min(core.attemptMs(), HANDOVER_MS), attempt::late);
-            CompletableFuture<String> prepared = attempt.connection.prepare(false);
-            if (prepared.isDone()) {
-                Core.when(prepared, attempt::send);
-            } else {
-                core.then(prepared, attempt::send);
-            }
+            core.then(attempt.connection.prepare(false), attempt::send);
         }
     }
 

@@ -299,7 +299,7 @@ final class Core {
 
     /** Runs the action on the loop. */
     <T> void then(CompletableFuture<T> future, BiConsumer<T, Throwable> action) {
-        when(future, (value, error) -> transport.runOnLoop(() -> action.accept(value, error)));
+        when(future, (value, error) -> loop.run(() -> action.accept(value, error)));
     }
 
     /** Starts a step, unless the slot has a running one. Concurrent callers share its result. */

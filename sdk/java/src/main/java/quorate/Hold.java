@@ -346,7 +346,7 @@ final class Hold implements Core.Resource, Watches.Sink {
 
     private void finishRelease(boolean gone, Failure failure) {
         span.end(gone);
-        core.transport.runOnLoop(this::stop);
+        core.loop.run(this::stop);
         String why = gone ? "it had ended before its release" : "it was released";
         synchronized (this) {
             loss = why;

@@ -8,14 +8,10 @@ import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicInteger;
-import java.util.concurrent.locks.ReentrantLock;
 
 /**
- * The threads of a client. The loop runs the tasks of all streams and timers, one at a time, and never blocks. The code
- * of users runs on callback threads, so that it cannot delay the renewal of a lease.
- *
- * <p>The loop has its own thread. While that is idle, the thread of the {@link Transport} may run a task in its place.
+ * The threads of a client. One thread, the loop, runs all streams and timers, and never blocks. The code of users runs
+ * on callback threads, so that it cannot delay the renewal of a lease.
  */
 final class Loop {
     /** Earlier than each value of {@link #nowMs}, and safe in differences. */
@@ -23,12 +19,6 @@ final class Loop {
 
     /** Closing waits this long for callbacks that still run. */
     private static final long CALLBACKS_END_MS = 1000;
-
-    /** The thread that runs a task of the loop holds this lock. */
-    private final ReentrantLock running = new ReentrantLock();
-
-    /** The tasks of {@link #run} that have not begun. */
-    private final AtomicInteger queued = new AtomicInteger();
 
     private final Set<Thread> threads = ConcurrentHashMap.newKeySet();
     private final ScheduledThreadPoolExecutor loop = new ScheduledThreadPoolExecutor(
@@ -47,21 +37,12 @@ final class Loop {
     final class Timer {
         private Future<?> pending;
 
-        /** A cancel cannot stop a timer that already waits for {@link #running}, so the timer checks this count. */
-        private long cancels;
-
         void set(long delayMs, Runnable task) {
             cancel();
-            long cancelsBefore = cancels;
-            pending = after(delayMs, () -> {
-                if (cancels == cancelsBefore) {
-                    task.run();
-                }
-            });
+            pending = after(delayMs, task);
         }
 
         void cancel() {
-            cancels++;
             if (pending != null) {
                 pending.cancel(false);
                 pending = null;
@@ -93,29 +74,11 @@ final class Loop {
 
     /** Runs tasks on the loop in the order of the calls. A closed client drops them. */
     void run(Runnable task) {
-        queued.incrementAndGet();
-        loop.execute(() -> exclusively(() -> {
-            queued.decrementAndGet();
-            task.run();
-        }));
-    }
-
-    /** Like {@link #run}, but if the loop is idle, the calling thread runs the task. That saves a switch of threads. */
-    void runHereIfIdle(Runnable task) {
-        boolean isIdle = queued.get() == 0 && !running.isLocked() && !running.hasQueuedThreads();
-        if (!isIdle || loop.isShutdown() || !running.tryLock()) {
-            run(task);
-            return;
-        }
-        try {
-            logged(task);
-        } finally {
-            running.unlock();
-        }
+        loop.execute(() -> logged(task));
     }
 
     Future<?> after(long delayMs, Runnable task) {
-        return loop.schedule(() -> exclusively(task), delayMs, TimeUnit.MILLISECONDS);
+        return loop.schedule(() -> logged(task), delayMs, TimeUnit.MILLISECONDS);
     }
 
     void callback(Runnable task) {
@@ -135,15 +98,6 @@ final class Loop {
             }
         } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();
-        }
-    }
-
-    private void exclusively(Runnable task) {
-        running.lock();
-        try {
-            logged(task);
-        } finally {
-            running.unlock();
         }
     }
 

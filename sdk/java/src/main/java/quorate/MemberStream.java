@@ -224,7 +224,7 @@ abstract class MemberStream<Q, A extends MessageLite> {
 
         @Override
         public void onMessage(A message) {
-            core.transport.runOnLoop(() -> {
+            core.loop.run(() -> {
                 if (!equals(current)) {
                     return;
                 }

@@ -2,7 +2,6 @@ package quorate;
 
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
-import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import quorate.internal.grpc.ManagedChannel;
@@ -10,7 +9,6 @@ import quorate.internal.grpc.StatusRuntimeException;
 import quorate.internal.grpc.internal.SharedResourceHolder;
 import quorate.internal.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.ChannelOption;
-import quorate.internal.grpc.netty.shaded.io.netty.channel.EventLoop;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.EventLoopGroup;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.local.LocalAddress;
 import quorate.internal.grpc.netty.shaded.io.netty.channel.local.LocalChannel;
@@ -55,8 +53,7 @@ final class Transport {
         }
     }
 
-    private final EventLoopGroup group = SharedResourceHolder.get(SHARED);
-    final EventLoop thread = group.next();
+    final EventLoopGroup thread = SharedResourceHolder.get(SHARED);
     private final Loop loop;
     private long beatAtMs = Loop.nowMs();
     private long countedMs;
@@ -81,26 +78,8 @@ final class Transport {
         return timer;
     }
 
-    /** Like {@link Loop#run}, for a task that follows an answer. A user's thread never takes the place of the loop. */
-    void runOnLoop(Runnable task) {
-        if (thread.inEventLoop()) {
-            loop.runHereIfIdle(task);
-        } else {
-            loop.run(task);
-        }
-    }
-
-    /** Runs a task of the loop that sends a request, and so wakes this thread anyway. Later tasks may overtake it. */
-    void sendOnLoop(Runnable task) {
-        try {
-            thread.execute(() -> loop.runHereIfIdle(task));
-        } catch (RejectedExecutionException closed) {
-            // A closed client drops its tasks.
-        }
-    }
-
     void close() {
-        SharedResourceHolder.release(SHARED, group);
+        SharedResourceHolder.release(SHARED, thread);
     }
 
     private void schedule(long delayMs, long atMs, Runnable task, CompletableFuture<Void> timer) {

@@ -4,11 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.locks.AbstractQueuedSynchronizer;
-import java.util.concurrent.locks.Condition;
-import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -21,50 +17,6 @@ class LoopTest {
     @AfterEach
     void close() {
         loop.close();
-    }
-
-    @Test
-    void onlyAnIdleLoopLendsItsPlace() throws InterruptedException {
-        loop.runHereIfIdle(() -> {
-            loop.runHereIfIdle(
-                    () -> ran.add("nested, on " + Thread.currentThread().getName()));
-            ran.add(Thread.currentThread().getName());
-        });
-        loop.runHereIfIdle(() -> ran.add("last"));
-        assertEquals(Thread.currentThread().getName(), ran.take());
-        assertEquals("nested, on quorate-loop", ran.take());
-        assertEquals("last", ran.take());
-    }
-
-    @Test
-    void aCancelStopsATimerThatWaitsForTheRunningTask() throws InterruptedException {
-        var own = new CompletableFuture<Thread>();
-        loop.run(() -> own.complete(Thread.currentThread()));
-        Thread thread = own.join();
-        while (!isParkedOn(thread, Condition.class)) {
-            Thread.onSpinWait();
-        }
-        loop.runHereIfIdle(() -> {
-            Loop.Timer timer = loop.timer();
-            timer.set(0, () -> ran.add("cancelled"));
-            while (!isParkedOn(thread, AbstractQueuedSynchronizer.class)) {
-                Thread.onSpinWait();
-            }
-            timer.cancel();
-        });
-        loop.run(() -> ran.add("next"));
-        assertEquals("next", ran.take());
-    }
-
-    private static boolean isParkedOn(Thread thread, Class<?> blocker) {
-        return blocker.isInstance(LockSupport.getBlocker(thread));
-    }
-
-    @Test
-    void aClosedLoopDropsEachTask() {
-        loop.close();
-        loop.runHereIfIdle(() -> ran.add("dropped"));
-        assertEquals(List.of(), List.copyOf(ran));
     }
 
     @Test
