@@ -1,7 +1,7 @@
 //! The comparisons: each has a peer system, its own works, and its own report.
 //!
 //! Invariants:
-//! - In each comparison, one client drives both the peer and Quorate.
+//! - One client drives both the peer and Quorate. Only in the comparison of libraries, each system has its own.
 //! - Works with the same name do the same in each comparison, as far as the protocol allows.
 
 use crate::cluster::Paths;
@@ -10,7 +10,7 @@ use crate::figures::Figures;
 use crate::plan::Plan;
 use crate::stage::Subject;
 use crate::works::{self, Selection};
-use crate::{consul, eureka, zookeeper};
+use crate::{consul, eureka, libraries, zookeeper};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -20,6 +20,8 @@ pub enum Comparison {
     ZooKeeper,
     Consul,
     Eureka,
+    /// Quorate's libraries and its command line against the clients of etcd and ZooKeeper.
+    Libraries,
     /// Quorate with TLS and users against Quorate without them, with the works of etcd.
     #[value(skip)]
     Secured,
@@ -33,6 +35,7 @@ impl Comparison {
             Self::ZooKeeper => zookeeper::names(),
             Self::Consul => consul::names(),
             Self::Eureka => eureka::names(),
+            Self::Libraries => libraries::names(),
         }
     }
 
@@ -43,6 +46,7 @@ impl Comparison {
             Self::ZooKeeper => zookeeper::run(paths, plan, selection, figures).await,
             Self::Consul => consul::run(paths, plan, selection, figures).await,
             Self::Eureka => Box::pin(eureka::run(paths, plan, selection, figures)).await,
+            Self::Libraries => Box::pin(libraries::run(paths, plan, selection, figures)).await,
         }
     }
 
@@ -57,6 +61,7 @@ impl Comparison {
             Self::ZooKeeper => &[(Peer, "ZooKeeper"), (QuorateSameClient, "Quorate")],
             Self::Consul => &[(Peer, "Consul"), (QuorateSameClient, "Quorate")],
             Self::Eureka => &[(Peer, "Eureka"), (QuorateSameClient, "Quorate")],
+            Self::Libraries => &[(Peer, "peer"), (QuorateNative, "Quorate")],
         }
     }
 
@@ -67,6 +72,7 @@ impl Comparison {
             Self::ZooKeeper => "zookeeper",
             Self::Consul => "consul",
             Self::Eureka => "eureka",
+            Self::Libraries => "libraries",
         }
     }
 }

@@ -25,6 +25,10 @@ pub enum Metric {
     P99,
     /// CPU time of all three members per operation, in µs.
     Cpu,
+    /// CPU time of the client's programs per operation, in µs.
+    ClientCpu,
+    /// The time of a free lock and its release, as a multiple of the time of two puts.
+    LockTime,
     /// Bytes that all three members wrote to disk, per operation.
     DiskBytes,
     /// Bytes that all three members read from disk, per operation.
@@ -92,6 +96,8 @@ impl Metric {
             Self::P50 => "p50, ms",
             Self::P99 => "p99, ms",
             Self::Cpu => "server CPU, µs each",
+            Self::ClientCpu => "client CPU, µs each",
+            Self::LockTime => "a free lock, × two puts",
             Self::DiskBytes => "to disk, bytes each",
             Self::DiskReadBytes => "from disk, bytes each",
             Self::WorstRate => "a second, worst window",

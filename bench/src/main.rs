@@ -2,7 +2,7 @@
 //!
 //! A comparison starts a cluster of each system, with data on the same disk. It then drives them alternately in short rounds, with
 //! callers in a closed loop, and reads the CPU time and memory of the members from /proc. A measured workload is called a
-//! work. `works/` has those for etcd, and `zookeeper/`, `consul/` and `eureka/` the others. `plan.rs` has all numbers that
+//! work. `works/` has those for etcd, and `zookeeper/`, `consul/`, `eureka/` and `libraries/` the others. `plan.rs` has all numbers that
 //! define them, and `targets.rs` the targets. `cost.rs` counts instructions instead of time.
 //!
 //! Invariants:
@@ -20,6 +20,7 @@ mod figures;
 mod fill;
 mod http;
 mod keys;
+mod libraries;
 mod load;
 mod plan;
 mod report;
@@ -43,6 +44,7 @@ use crate::cluster::Paths;
 use crate::comparison::Comparison;
 use crate::failure::{Result, io, wrong};
 use crate::figures::Figures;
+use crate::libraries::Interface;
 use crate::report::Report;
 use crate::stage::Subject;
 use crate::works::{Selection, progress};
@@ -73,8 +75,22 @@ struct Args {
     /// Directory with Eureka's server, as scripts/foreign-clients installs it
     #[arg(long, value_name = "DIR", default_value = "target/foreign-clients/eureka")]
     eureka: PathBuf,
+    /// The etcdctl binary
+    #[arg(long, value_name = "FILE", default_value = "etcdctl")]
+    etcdctl: PathBuf,
+    /// Directory with LANGUAGE/bench-driver for each library
+    #[arg(long, value_name = "DIR", default_value = "target/sdk")]
+    drivers: PathBuf,
+    /// Measure only these libraries, separated by commas
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        default_value = "python,java,go,typescript,rust,commands"
+    )]
+    interfaces: Vec<Interface>,
     /// Compare with these systems, one after the other, separated by commas
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "etcd,zookeeper,consul,eureka")]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "etcd,zookeeper,consul,eureka,libraries")]
     against: Vec<Comparison>,
     /// Run only these works, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
@@ -88,6 +104,9 @@ struct Args {
     /// An earlier quorate binary, which takes the place of the other system in each comparison
     #[arg(long, value_name = "FILE")]
     earlier: Option<PathBuf>,
+    /// Directory like that of --drivers, with the earlier libraries
+    #[arg(long, value_name = "DIR", requires = "earlier")]
+    earlier_drivers: Option<PathBuf>,
     /// Rounds of each work; also the most compactions, kills, restarts and runs of the work steady
     #[arg(long, value_name = "COUNT")]
     rounds: Option<NonZeroUsize>,
@@ -133,8 +152,6 @@ fn run(args: Args) -> Result<()> {
     let mut plan = args.rounds.map_or(plan, |rounds| plan.with_rounds(rounds.get()));
     plan.idle_window = args.idle_seconds.map_or(plan.idle_window, |seconds| Duration::from_secs(seconds.get().into()));
     let against_itself = args.secured || args.earlier.is_some();
-    let subjects =
-        if against_itself && args.subjects.is_empty() { Subject::SAME_CLIENT.to_vec() } else { args.subjects };
     let comparisons = if args.secured { vec![Comparison::Secured] } else { args.against };
     let peer = Some(args.peer).filter(|_| !args.secured);
     let paths = Paths {
@@ -144,6 +161,9 @@ fn run(args: Args) -> Result<()> {
         zookeeper_jars: args.zookeeper_jars,
         consul: args.consul,
         eureka: args.eureka,
+        etcdctl: args.etcdctl,
+        drivers: args.drivers,
+        earlier_drivers: args.earlier_drivers,
         data: args.data,
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
@@ -154,8 +174,11 @@ fn run(args: Args) -> Result<()> {
     if args.train {
         return runtime.block_on(unless_stopped(training::run(&paths)));
     }
-    let selection = Selection::new(&comparisons, &args.works, subjects)?;
-    for comparison in comparisons {
+    for &comparison in &comparisons {
+        let has_one_client = against_itself && args.subjects.is_empty() && comparison != Comparison::Libraries;
+        let subjects = if has_one_client { Subject::SAME_CLIENT.to_vec() } else { args.subjects.clone() };
+        let mut selection = Selection::new(&comparisons, &args.works, subjects)?;
+        selection.interfaces.clone_from(&args.interfaces);
         let mut figures = Figures::default();
         let result = runtime.block_on(unless_stopped(comparison.run(&paths, &plan, &selection, &mut figures)));
         if !figures.rows().is_empty() {

@@ -17,6 +17,8 @@ pub const VALUE_BYTES: usize = 256;
 pub const KEYS: u64 = 10_000;
 /// The next keys by number. They are never overwritten, so they have no history.
 pub const UNTOUCHED_KEYS: u64 = 10_000;
+/// The sizes of the subtrees that the libraries keep in a cache.
+pub const CACHED_KEYS: [u64; 2] = [10, 10_000];
 /// Keys in one range.
 pub const RANGE_KEYS: u64 = 100;
 /// The next keys by number, which one work lists in pages. They are written when that work begins.

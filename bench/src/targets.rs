@@ -5,6 +5,7 @@
 
 use crate::comparison::Comparison;
 use crate::figures::{Metric, Row};
+use crate::libraries::{COMMAND_GET, MEAN};
 use crate::stage::Subject;
 use crate::steady::{STEADY, STEADY_WINDOWS};
 use crate::works::{DISTANT_GET, DISTANT_PUT, FILL, FLEET, FLEET_IDLE, MEMORY};
@@ -39,6 +40,7 @@ pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
         ("get-64" | "get-512", Metric::Cpu, Secured) => Some(Target::AtMost(1.4)),
         (MEMORY, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
         (MEMORY, Metric::Memory, Eureka) => Some(Target::AtMost(0.2)),
+        (_, Metric::LockTime, _) => Some(Target::Limit(1.1)),
         (_, Metric::NeedlessAnswers, Consul) => Some(Target::Zero),
         _ => None,
     }
@@ -57,15 +59,16 @@ pub fn against_earlier(row: &Row) -> Option<Target> {
 }
 
 fn of_rate(work: &str, comparison: Comparison) -> Option<Target> {
-    use Comparison::{Consul, Etcd, Eureka, Secured, ZooKeeper};
+    use Comparison::{Consul, Etcd, Eureka, Libraries, Secured, ZooKeeper};
     let least = match (work, comparison) {
         // Both systems need one round trip for a write, so Quorate cannot be ahead.
         (DISTANT_PUT, Etcd) => 0.95,
         (DISTANT_GET, Etcd) => 1.4,
-        ("put-512", ZooKeeper) => 1.3,
+        (MEAN, Libraries) => 1.8,
+        ("put-1" | "put-512" | STEADY, ZooKeeper) => 1.3,
         ("put-64" | "put-512" | STEADY, Etcd) => 2.1,
-        ("get-64" | "get-512", Etcd) | (_, Eureka) => 2.0,
-        ("put-1" | STEADY, ZooKeeper) => 1.1,
+        ("get-64" | "get-512", Etcd) | (_, Eureka) | (COMMAND_GET, Libraries) => 2.0,
+        (_, Libraries) => 1.1,
         ("create-64" | "get-large-tree-64", ZooKeeper) => 1.2,
         ("get-64" | "get-512" | "mixed-4x16", ZooKeeper) | ("get-64", Consul) => 1.5,
         ("put-64", Consul) => 3.0,
@@ -161,12 +164,13 @@ mod tests {
     fn goals_depend_on_the_work_and_the_peer() {
         use Comparison::{Consul, Etcd, ZooKeeper};
         for (work, metric, comparison, expected) in [
-            (STEADY, Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.1))),
+            (STEADY, Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.3))),
             (STEADY, Metric::P99, ZooKeeper, Some(Target::AtMost(1.0))),
             (STEADY, Metric::DiskBytes, ZooKeeper, None),
             ("put-512", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.3))),
             ("put-64", Metric::Rate, ZooKeeper, Some(Target::Above)),
-            ("put-1", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.1))),
+            ("put-1", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.3))),
+            ("go/etcd put-1", Metric::Rate, Comparison::Libraries, Some(Target::AtLeast(1.1))),
             ("create-64", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.2))),
             ("get-large-tree-64", Metric::Rate, ZooKeeper, Some(Target::AtLeast(1.2))),
             (STEADY, Metric::Rate, Etcd, Some(Target::AtLeast(2.1))),

@@ -112,7 +112,7 @@ pub struct Reflector {
 impl Reflector {
     /// The current state of a key; `None` if the subtree does not contain it.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<KeyValue> {
-        self.mirror.tree().get(key).cloned()
+        self.mirror.read(|tree| tree.get(key).cloned())
     }
 
     /// The whole subtree as of one revision. This is cheap, but the first change while a snapshot exists copies the
@@ -130,7 +130,7 @@ impl Reflector {
 
     /// The revision of the copy.
     pub fn revision(&self) -> Revision {
-        self.mirror.tree().revision
+        self.mirror.read(Tree::revision)
     }
 
     /// Why the copy may be old; `None` while it follows the cluster. The reflector keeps trying.

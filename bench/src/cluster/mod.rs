@@ -9,7 +9,7 @@ mod consul;
 pub mod eureka;
 mod flags;
 pub mod proc;
-mod process;
+pub mod process;
 mod secure;
 pub mod zookeeper;
 
@@ -70,6 +70,12 @@ pub struct Paths {
     pub consul: PathBuf,
     /// The directory with the classes and jars of Eureka's server.
     pub eureka: PathBuf,
+    /// The `etcdctl` binary.
+    pub etcdctl: PathBuf,
+    /// The directory with `LANGUAGE/bench-driver` for each library.
+    pub drivers: PathBuf,
+    /// The same with earlier libraries, which use the earlier `quorate` binary.
+    pub earlier_drivers: Option<PathBuf>,
     /// The directory for the data of all clusters.
     pub data: PathBuf,
 }

@@ -13,19 +13,32 @@ const TICK: Duration = Duration::from_millis(10);
 /// `ESTABLISHED` in /proc/net/tcp.
 const ESTABLISHED: &str = "01";
 
+/// The places of `utime` and `cutime` in /proc/PID/stat, behind the program's name. The time in system mode follows each.
+const OWN_TIMES: usize = 11;
+const CHILDREN_TIMES: usize = 13;
+
 pub fn cpu(pid: u32) -> Result<Duration> {
+    read_times(pid, OWN_TIMES)
+}
+
+/// The CPU time of all processes whose end the bench has awaited.
+pub fn cpu_of_ended_children() -> Result<Duration> {
+    read_times(std::process::id(), CHILDREN_TIMES)
+}
+
+fn read_times(pid: u32, place: usize) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let text = std::fs::read_to_string(&path).map_err(io(format!("cannot read {path}")))?;
-    match ticks(&text) {
+    match ticks(&text, place) {
         Some(ticks) => Ok(TICK * ticks),
         None => wrong(format!("cannot parse {path}: {text}")),
     }
 }
 
-/// Returns utime + stime. The program name is in parentheses, and may contain spaces and parentheses.
-fn ticks(stat: &str) -> Option<u32> {
+/// Adds the times in user and system mode. The program name is in parentheses, and may contain spaces and parentheses.
+fn ticks(stat: &str, place: usize) -> Option<u32> {
     let (_, after) = stat.rsplit_once(')')?;
-    let mut fields = after.split_whitespace().skip(11);
+    let mut fields = after.split_whitespace().skip(place);
     let user: u32 = fields.next()?.parse().ok()?;
     let system: u32 = fields.next()?.parse().ok()?;
     Some(user + system)
@@ -74,9 +87,29 @@ pub fn connections_to(address: SocketAddrV4) -> Result<usize> {
     Ok(established(&text, address))
 }
 
+/// Whether a process has a connection to one of the addresses. Java reaches them through sockets of IPv6.
+pub fn is_connected(pid: u32, addresses: &[SocketAddrV4]) -> Result<bool> {
+    let files = std::fs::read_dir(format!("/proc/{pid}/fd")).map_err(io("cannot list the files of a process"))?;
+    let files: Vec<_> = files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok()).collect();
+    // A kernel without IPv6 has no such table.
+    let tables = ["tcp", "tcp6"].map(|table| std::fs::read_to_string(format!("/proc/net/{table}")).unwrap_or_default());
+    Ok(tables.iter().flat_map(|table| table.lines()).any(|line| {
+        let [_, _, remote, state, _, _, _, _, _, inode, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            return false;
+        };
+        state == ESTABLISHED
+            && addresses.iter().any(|address| remote.ends_with(&as_in_table(*address)))
+            && files.contains(&format!("socket:[{inode}]").into())
+    }))
+}
+
+/// The kernel prints an address in the byte order of the machine.
+fn as_in_table(address: SocketAddrV4) -> String {
+    format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
+}
+
 fn established(table: &str, address: SocketAddrV4) -> usize {
-    // The kernel prints the address in the byte order of the machine.
-    let local = format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port());
+    let local = as_in_table(address);
     let is_connection = |line: &&str| {
         let mut fields = line.split_whitespace().skip(1);
         fields.next() == Some(local.as_str()) && fields.nth(1) == Some(ESTABLISHED)
@@ -104,8 +137,8 @@ mod tests {
     #[test]
     fn cpu_time_is_found_behind_a_name_with_spaces_and_parentheses() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 1 0 0 0 120 35 9 9 20 0 12 0 1 1 1";
-        assert_eq!(ticks(stat), Some(155));
-        assert_eq!(ticks("7 (a) S 1"), None);
+        assert_eq!([ticks(stat, OWN_TIMES), ticks(stat, CHILDREN_TIMES)], [Some(155), Some(18)]);
+        assert_eq!(ticks("7 (a) S 1", OWN_TIMES), None);
     }
 
     #[test]
@@ -118,6 +151,16 @@ mod tests {
         }
         assert!(resident_bytes(pid).unwrap() > 100_000);
         assert!(peak_resident_bytes(pid).unwrap() > 100_000);
+    }
+
+    #[test]
+    fn a_connection_belongs_to_its_process() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = [SocketAddrV4::new(Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port())];
+        assert!(!is_connected(std::process::id(), &address).unwrap());
+        let _connection = std::net::TcpStream::connect(address[0]).unwrap();
+        assert!(is_connected(std::process::id(), &address).unwrap());
+        assert!(!is_connected(std::os::unix::process::parent_id(), &address).unwrap());
     }
 
     #[test]

@@ -26,6 +26,20 @@ pub fn allow_connections(connections: usize) -> Result<()> {
     raised.map_err(|error| io("cannot raise the limit of open files")(error.into()))
 }
 
+/// A command that gets no settings of a system or of Java from the environment.
+pub fn without_settings(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["ETCD_", "ETCDCTL_", "CONSUL_", "QUORATE_"].iter().any(|prefix| text.starts_with(prefix))
+            || JAVA_OPTIONS.contains(&&*text)
+        {
+            command.env_remove(&name);
+        }
+    }
+    command
+}
+
 pub struct Process(Child);
 
 impl Process {
@@ -33,15 +47,7 @@ impl Process {
     pub fn start(program: &Path, arguments: &[String], output: &Path) -> Result<Self> {
         let shown = program.display();
         let file = File::options().create(true).append(true).open(output).map_err(io("cannot open the output file"))?;
-        let mut command = Command::new(program);
-        for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy();
-            if ["ETCD_", "CONSUL_", "QUORATE_"].iter().any(|prefix| text.starts_with(prefix))
-                || JAVA_OPTIONS.contains(&&*text)
-            {
-                command.env_remove(&name);
-            }
-        }
+        let mut command = without_settings(program);
         let errors = file.try_clone().map_err(io("cannot share the output file"))?;
         command.args(arguments).stdin(Stdio::null()).stdout(file).stderr(errors);
         Ok(Self(command.spawn().map_err(io(format!("cannot start {shown}")))?))

@@ -14,6 +14,7 @@ use crate::cluster::{Paths, eureka, proc, zookeeper};
 use crate::comparison::Comparison;
 use crate::failure::{Failure, Result, io};
 use crate::figures::Figures;
+use crate::libraries::{self, Server};
 use crate::plan::{self, Plan};
 use crate::stage::Subject;
 
@@ -52,6 +53,12 @@ impl Report {
             (Comparison::ZooKeeper, ..) => zookeeper::version(&paths.zookeeper_jars)?,
             (Comparison::Consul, ..) => version(&paths.consul)?,
             (Comparison::Eureka, ..) => eureka::version(&paths.eureka)?,
+            (Comparison::Libraries, Some(etcd), _) => {
+                let is_used = |server| figures.rows().iter().any(|row| libraries::has_peer_on(&row.work, server));
+                let etcd = is_used(Server::Etcd).then(|| version(etcd));
+                let zookeeper = is_used(Server::ZooKeeper).then(|| zookeeper::version(&paths.zookeeper_jars));
+                etcd.into_iter().chain(zookeeper).collect::<Result<Vec<_>>>()?.join(" and ")
+            }
             (_, Some(etcd), _) => version(etcd)?,
             (_, None, _) => "itself without TLS and users".to_owned(),
         };

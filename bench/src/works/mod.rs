@@ -28,6 +28,7 @@ use crate::comparison::Comparison;
 use crate::failure::{Result, wrong};
 use crate::figures::{Figures, Metric, float, mb};
 use crate::fill;
+use crate::libraries::Interface;
 use crate::load::{self, Caller, Window};
 use crate::plan::{DISTANT_ROUND_TRIP, FILL_GROWTH, KEYS, LISTING_CALLERS, Plan, STEADY_CALLERS};
 use crate::stage::{Pool, Stage, Subject};
@@ -112,6 +113,8 @@ pub fn names() -> Vec<&'static str> {
 pub struct Selection {
     works: Vec<String>,
     subjects: Vec<Subject>,
+    /// The libraries that their comparison measures.
+    pub interfaces: Vec<Interface>,
 }
 
 impl Selection {
@@ -134,7 +137,7 @@ impl Selection {
                 .map(|name| (*name).to_owned())
                 .collect()
         };
-        Ok(Self { works: if named.is_empty() { all() } else { named.to_vec() }, subjects })
+        Ok(Self { works: if named.is_empty() { all() } else { named.to_vec() }, subjects, interfaces: Vec::new() })
     }
 
     pub fn has(&self, name: &str) -> bool {

@@ -17,7 +17,7 @@ use rand::RngExt as _;
 use tokio::time::sleep;
 
 use self::side::{PooledSession, Side, close};
-use crate::cluster::Paths;
+use crate::cluster::{Cluster, Paths};
 use crate::failure::Result;
 use crate::figures::{Figures, Metric, float, mb, ms};
 use crate::keys::{Values, path, random};
@@ -102,6 +102,13 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
         figures.append(own);
     }
     Ok(())
+}
+
+/// A cluster of ZooKeeper whose JVMs have compiled writes and reads. A slow client would not get them there.
+pub async fn warm_cluster(paths: &Paths, plan: &Plan) -> Result<Cluster> {
+    let mut side = Side::start(Subject::Peer, paths).await?;
+    warm_up(&mut side, plan, &[PUT_64, GET_64], &mut Figures::default()).await?;
+    Ok(side.cluster)
 }
 
 async fn start(paths: &Paths, selection: &Selection) -> Result<Vec<Side>> {

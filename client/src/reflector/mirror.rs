@@ -49,7 +49,12 @@ impl Mirror {
     }
 
     pub(super) fn tree(&self) -> Tree {
-        self.state.borrow().tree.clone()
+        self.read(Tree::clone)
+    }
+
+    /// Reads under the lock. A change beside a snapshot would copy the whole tree.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Tree) -> T) -> T {
+        read(&self.state.borrow().tree)
     }
 
     pub(super) fn state(&self) -> watch::Receiver<MirrorState> {

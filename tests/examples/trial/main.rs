@@ -7,7 +7,6 @@ mod contender;
 mod fragile;
 mod logins;
 mod pauses;
-mod put_overhead;
 mod restart;
 mod rules;
 mod soak;
@@ -28,13 +27,12 @@ fn main() -> ExitCode {
         "fragile" => fragile::run(),
         "logins" => logins::run(),
         "pauses" => return pauses::run(),
-        "put-overhead" => put_overhead::run(),
         "restart" => restart::run(),
         "rules" => rules::run(),
         "soak" => soak::run(),
         "split" => split::run(),
         _ => {
-            let names = "contender|fragile|in-turn|logins|pauses|put-overhead|restart|rules|soak|split";
+            let names = "contender|fragile|in-turn|logins|pauses|restart|rules|soak|split";
             eprintln!("usage: trial {names} [ARGUMENT...]");
             return ExitCode::from(2);
         }
