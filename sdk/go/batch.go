@@ -1,6 +1,7 @@
-// Sends small gets, puts and deletes on one stream for each connection. An item costs both sides less than a gRPC call.
+// Sends small gets, puts and deletes on two streams for each connection. An item costs both sides less than a gRPC call.
 //
-// No call waits for others: a message has the items that are queued when it is sent.
+// Gets have their own stream, because their answers can be large, and would delay those of writes.
+// No call waits to be sent with others: a message has the items that are queued when it is sent.
 // A stream keeps its first credentials. It is retired when they change, or when a caller gives up, because the stream
 // may be stuck. A retired stream takes no new calls, and ends with its last one.
 
@@ -36,7 +37,11 @@ func (cn *conn) invoke(ctx context.Context, method string, in, out any) error {
 	if item == nil || len(headers["traceparent"]) > 0 || proto.Size(item) > itemBytesMax {
 		return cn.channel.Invoke(ctx, method, in, out, grpc.StaticMethod())
 	}
-	answer, err := cn.batcher.call(ctx, cn, headers, item)
+	batcher := &cn.writes
+	if item.GetGet() != nil {
+		batcher = &cn.reads
+	}
+	answer, err := batcher.call(ctx, cn, headers, item)
 	if err != nil {
 		return err
 	}
@@ -73,7 +78,7 @@ func unpackAnswer(answer *pb.BatchAnswer, out any) (fits bool) {
 	return result.ProtoReflect().IsValid()
 }
 
-// batcher has the batch streams of one connection.
+// batcher has the batch streams for the reads, or for the writes, of one connection.
 type batcher struct {
 	mu      sync.Mutex   // Also guards the streams.
 	current *batchStream // Nil until a call needs one. All other streams are retired.

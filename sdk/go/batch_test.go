@@ -139,6 +139,22 @@ type inTrace struct{ noTrace }
 
 func (inTrace) Traceparent(context.Context) string { return "parent" }
 
+func TestAWriteSharesNoStreamWithGets(t *testing.T) {
+	c, streams := startBatchMember(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	defer cancel()
+	reader.Go(func() { _, _ = c.Get(ctx, "large") })
+	(<-streams).next(t)
+	done := putLater(ctx, c, "small", "")
+	writes := <-streams
+	writes.echo(writes.next(t)[0])
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestACallInATraceTravelsAlone(t *testing.T) {
 	c, _ := startBatchMember(t, WithTracer(inTrace{}))
 	wantOutcome(t, <-putLater(t.Context(), c, "alone", ""), nil, "")

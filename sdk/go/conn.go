@@ -71,7 +71,8 @@ type conn struct {
 	uploads    atomic.Int32 // Large writes in flight. A request for the status would queue behind them.
 	quietTicks atomic.Int32
 	streams    sync.Map // The set of open *stream.
-	batcher    batcher
+	reads      batcher
+	writes     batcher
 }
 
 func newConn(c *Client, e *endpoint) *conn {

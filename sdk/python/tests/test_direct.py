@@ -1,5 +1,8 @@
 """Locks that the plain form takes and releases on the caller's thread."""
 
+import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -105,3 +108,37 @@ def test_ctrl_c_leaves_no_contender(q: quorate.Client, monkeypatch: pytest.Monke
     with pytest.raises(KeyboardInterrupt):
         q.lock("/t/lock", ttl=LONG_TTL).close()
     until_contenders(q, "/t/lock", 0)
+
+
+FORK_IN_HANDLER = """
+import os, signal, sys, quorate
+from quorate import _fork
+
+# A fork that waits for its own thread outlasts the test's patience.
+_fork._LEAVE_WITHIN_S = 3600
+
+def fork(*_):
+    if not os.fork():
+        os._exit(0)
+    print("forked", flush=True)
+
+signal.signal(signal.SIGUSR1, fork)
+with quorate.connect(sys.argv[1]) as q, q.lock(sys.argv[2]):
+    print("held", flush=True)
+"""
+
+
+def test_a_signal_handler_can_fork_during_a_wait(q: quorate.Client, member: Member) -> None:
+    name = "/t/fork"
+    guard = q.lock(name)
+    command = [sys.executable, "-c", FORK_IN_HANDLER, member.endpoint, name]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as waiter, ThreadPoolExecutor() as pool:
+        try:
+            assert waiter.stdout
+            until_contenders(q, name, 2)
+            waiter.send_signal(signal.SIGUSR1)
+            assert pool.submit(waiter.stdout.readline).result(PATIENCE) == "forked\n"
+            guard.close()
+            assert pool.submit(waiter.stdout.readline).result(PATIENCE) == "held\n"
+        finally:
+            waiter.kill()

@@ -17,8 +17,7 @@ from types import TracebackType
 
 import grpc
 
-# A fork waits at most this long for threads to leave gRPC. They need about a millisecond. The limit is for a fork in a
-# signal handler, whose own thread may be inside.
+# A fork waits at most this long for the other threads to leave gRPC. They need about a millisecond.
 _LEAVE_WITHIN_S = 5.0
 # Forks may disturb the clients for this long. The next one then waits for them, but not for longer than a failover.
 _CATCH_UP_EVERY_S = 0.1
@@ -45,8 +44,8 @@ class _Gate:
         self.lock = threading.RLock()
         # The functions that close the open channels.
         self.closers: set[Callable[[], None]] = set()
-        # One item for each thread inside. A list needs no lock, so a thread can leave while a fork holds the gate.
-        self._inside: list[None] = []
+        # The id of each thread inside. A list needs no lock, so a thread can leave while a fork holds the gate.
+        self._inside: list[int] = []
         self._anchors: dict[int, grpc.Channel] = {}
         # Each function says whether a stream or call waits for an answer. It gets the seconds that the fork has waited.
         self.behind: set[Callable[[float], bool]] = set()
@@ -65,11 +64,12 @@ class _Gate:
 
     def __enter__(self) -> None:
         with self.lock:
-            self._inside.append(None)
+            self._inside.append(threading.get_ident())
 
     def __exit__(self, _: object, __: object, trace: TracebackType | None) -> None:
-        if self._inside:
-            self._inside.pop()
+        # The child of a fork has a new list.
+        if (thread := threading.get_ident()) in self._inside:
+            self._inside.remove(thread)
         if trace:
             _release_conditions(trace)
 
@@ -106,7 +106,9 @@ class _Gate:
         self.lock.acquire()
         self.forking = True
         deadline = time.monotonic() + _LEAVE_WITHIN_S
-        while (self._inside or self.closers) and time.monotonic() < deadline:
+        # A signal handler may fork while its own thread is inside, which cannot leave before the fork has ended.
+        own = {threading.get_ident()}
+        while (set(self._inside) - own or self.closers) and time.monotonic() < deadline:
             for close in list(self.closers):
                 close()
             time.sleep(0.001)
