@@ -107,9 +107,13 @@ fn a_run_without_a_group_passes() {
 #[test]
 fn a_library_without_a_test_program_has_no_unit_tests() {
     let is_test = |line: &str| line.starts_with("#[test") || line.starts_with("#[tokio::test");
+    // A program outside `src` says nothing about the tests in it.
+    let leaves_out = |table: &str| {
+        table.contains("\ntest = false") && (table.contains("\npath = \"src/") || !table.contains("\npath = "))
+    };
     let is_left_out = |path: &Path| {
         let source = path.ancestors().find(|folder| folder.ends_with("src") && folder.starts_with(root()));
-        source.is_some_and(|source| has_line(&source.with_file_name("Cargo.toml"), |it| it.starts_with("test = false")))
+        source.is_some_and(|source| read(&source.with_file_name("Cargo.toml")).split("\n[").any(leaves_out))
     };
     let wrong = rust_files().into_iter().filter(|path| has_line(path, is_test) && is_left_out(path));
     report("tests that never run", &wrong.map(|path| shown(&path)).collect::<Vec<_>>());
