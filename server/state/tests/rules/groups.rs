@@ -113,7 +113,7 @@ fn a_library_without_a_test_program_has_no_unit_tests() {
     };
     let is_left_out = |path: &Path| {
         let source = path.ancestors().find(|folder| folder.ends_with("src") && folder.starts_with(root()));
-        source.is_some_and(|source| read(&source.with_file_name("Cargo.toml")).split("\n[").any(leaves_out))
+        source.is_some_and(|source| read(source.with_file_name("Cargo.toml")).split("\n[").any(leaves_out))
     };
     let wrong = rust_files().into_iter().filter(|path| has_line(path, is_test) && is_left_out(path));
     report("tests that never run", &wrong.map(|path| shown(&path)).collect::<Vec<_>>());
