@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { after, before, describe, it } from "node:test";
 
-import { assertAccessible, assertFits, eventually, startCluster, visit } from "./harness.js";
+import { assertAccessible, assertFits, eventually, interceptOnce, startCluster, visit } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -54,10 +54,10 @@ describe("keys", () => {
     const { lease_id } = await cluster.call("kv/put", { key: "/edit", value: "a\r\nb\r\n", ttl_ms: 3_600_000 });
     const change = (/** @type {string} */ value) => cluster.call("kv/put", { key: "/edit", value, keep_lease: true });
     await visit(cluster, urlOf("/edit"), async (page) => {
+      // The other write arrives just before the save, so only the member can notice it.
+      await interceptOnce(page, "kv/put", (route) => change("a\r\ntheirs\r\n").then(() => route.continue()));
       await button(page, "Edit").click();
       await editor(page).fill("a\nmine\n");
-      // The other write arrives just before the save, so only the member can notice it.
-      await page.route("**/v1/kv/put", (route) => change("a\r\ntheirs\r\n").then(() => route.continue()), { times: 1 });
       await button(page, "Save").click();
       await page.locator("del", { hasText: "theirs" }).waitFor();
       await page.locator("ins", { hasText: "mine" }).waitFor();
@@ -80,9 +80,9 @@ describe("keys", () => {
   it("writes once when the answer to a save is lost", async () => {
     await put("/lost", "old");
     await visit(cluster, urlOf("/lost"), async (page, calls) => {
+      await interceptOnce(page, "kv/put", (route) => route.fetch().then(() => route.abort()));
       await button(page, "Edit").click();
       await editor(page).fill("new");
-      await page.route("**/v1/kv/put", (route) => route.fetch().then(() => route.abort()), { times: 1 });
       await page.keyboard.press("Control+Enter");
       await page.getByText("Saved.").waitFor();
       assert.equal(calls.filter(({ name }) => name === "kv/put").length, 2);
@@ -170,14 +170,14 @@ describe("keys", () => {
     const key = `/${"ä".repeat(2047)}x`;
     await put(key, `["${"a".repeat(16_000)} the end"]`);
     await visit(cluster, urlOf(key), async (page) => {
+      const unknown = { status: 424, json: { error: "too old", kind: "request_expired", happened: "unknown" } };
+      await interceptOnce(page, "kv/txn", (route) => route.fetch().then(() => route.fulfill(unknown)));
       for (const part of [2, 3]) {
         await button(page, "Next part").click();
         await page.getByText(`Part ${part} of 3`).waitFor();
       }
       await shownValue(page).getByText('the end"').waitFor();
 
-      const unknown = { status: 424, json: { error: "too old", kind: "request_expired", happened: "unknown" } };
-      await page.route("**/v1/kv/txn", (route) => route.fetch().then(() => route.fulfill(unknown)), { times: 1 });
       await button(page, "Delete key").click();
       await button(page, "Delete").click();
       await page.getByText("The change may have happened").waitFor();

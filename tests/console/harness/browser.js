@@ -80,6 +80,18 @@ export async function visit(member, path, story, options = {}) {
 }
 
 /**
+ * Lets `handler` answer the next call with this name. This loads the page again, because Chromium can miss a request
+ * that an open page makes right after its first route.
+ * @param {Page} page
+ * @param {string} name The path after `/v1/`.
+ * @param {(route: import("playwright-core").Route) => Promise<void>} handler
+ */
+export async function interceptOnce(page, name, handler) {
+  await page.route(`**/v1/${name}`, handler, { times: 1 });
+  await page.reload();
+}
+
+/**
  * Fills in the dialog of the login, and sends it.
  * @param {Page} page
  * @param {string} name
