@@ -35,6 +35,8 @@ pub enum Metric {
     DiskReadBytes,
     /// Operations per second in the slowest window of the steady work.
     WorstRate,
+    /// The rate in the slowest half minute of the steady work, as a share of that in its first.
+    WorstStretch,
     /// The longest call, in ms.
     Longest,
     /// Compactions of history during the load.
@@ -101,6 +103,7 @@ impl Metric {
             Self::DiskBytes => "to disk, bytes each",
             Self::DiskReadBytes => "from disk, bytes each",
             Self::WorstRate => "a second, worst window",
+            Self::WorstStretch => "worst half minute, × first",
             Self::Longest => "longest call, ms",
             Self::Compactions => "compactions of history",
             Self::FillTimeTenth => "first tenth of the keys, s",
@@ -148,7 +151,7 @@ impl Row {
     pub fn summary(&self, subject: Subject) -> Option<f64> {
         match self.metric {
             Metric::Errors => self.values.get(&subject).map(|values| values.iter().sum()),
-            Metric::WorstRate => self.values.get(&subject)?.iter().copied().reduce(f64::min),
+            Metric::WorstRate | Metric::WorstStretch => self.values.get(&subject)?.iter().copied().reduce(f64::min),
             Metric::Longest => self.values.get(&subject)?.iter().copied().reduce(f64::max),
             _ => self.median(subject),
         }

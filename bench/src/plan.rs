@@ -64,6 +64,8 @@ pub const STEADY_CALLERS: usize = 512;
 pub const STEADY_CONSUL_CALLERS: usize = 64;
 /// Windows of the steady work from one compaction of history to the next: a minute in a full run.
 pub const STEADY_COMPACTION_WINDOWS: u32 = 6;
+/// Consecutive windows of the steady work whose rate is compared with that of the first ones: half a minute in a full run.
+pub const STEADY_STRETCH_WINDOWS: usize = 3;
 /// ZooKeeper sessions that the callers of the mixed work share.
 pub const MIXED_SESSIONS: usize = 4;
 /// The fill work ends with this multiple of the keys of its first part.

@@ -14,7 +14,7 @@ use crate::failure::Result;
 use crate::figures::{Figures, Metric, float, mb, ms, rate};
 use crate::keys::own_key;
 use crate::load::{self, Caller, Series, with_timeout};
-use crate::plan::{Plan, STEADY_COMPACTION_WINDOWS};
+use crate::plan::{Plan, STEADY_COMPACTION_WINDOWS, STEADY_STRETCH_WINDOWS};
 use crate::stage::{Pool, Subject};
 use crate::wire::Connection;
 use crate::works::{Selection, order, progress};
@@ -58,6 +58,11 @@ fn add_whole(subject: Subject, series: &mut Series, figures: &mut Figures) {
     figures.add_window(STEADY, subject, &mut series.whole);
     let worst = series.windows.iter().map(rate).fold(f64::INFINITY, f64::min);
     figures.add(STEADY, Metric::WorstRate, subject, worst);
+    let stretches: Vec<f64> =
+        series.windows.windows(STEADY_STRETCH_WINDOWS).map(|it| it.iter().map(rate).sum()).collect();
+    if let Some(first) = stretches.first().filter(|first| **first > 0.0) {
+        figures.add(STEADY, Metric::WorstStretch, subject, stretches.iter().copied().fold(*first, f64::min) / first);
+    }
     figures.add(STEADY, Metric::Longest, subject, ms(series.longest));
     figures.add_errors(STEADY, subject, &series.whole);
 }
@@ -113,11 +118,13 @@ mod tests {
     fn a_stall_shows_beside_a_good_mean() {
         let window =
             |operations, seconds| Window { operations, elapsed: Duration::from_secs(seconds), ..Window::default() };
-        let windows = vec![window(500, 10), window(0, 10), window(400, 10)];
-        let mut series = Series { whole: window(900, 30), windows, longest: Duration::from_secs(12) };
+        let windows = vec![window(500, 10), window(0, 10), window(400, 10), window(50, 10), window(550, 10)];
+        let mut series = Series { whole: window(1_500, 50), windows, longest: Duration::from_secs(12) };
         let mut figures = Figures::default();
         add_whole(Subject::Peer, &mut series, &mut figures);
-        for (metric, expected) in [(Metric::Rate, 30.0), (Metric::WorstRate, 0.0), (Metric::Longest, 12_000.0)] {
+        for (metric, expected) in
+            [(Metric::Rate, 30.0), (Metric::WorstRate, 0.0), (Metric::WorstStretch, 0.5), (Metric::Longest, 12_000.0)]
+        {
             assert_eq!(figures.row(STEADY, metric).unwrap().summary(Subject::Peer), Some(expected));
         }
     }

@@ -23,6 +23,8 @@ pub enum Target {
     Zero,
     /// Quorate's value is at most this, whatever the peer's is.
     Limit(f64),
+    /// Quorate's value is at least this, whatever the peer's is.
+    Floor(f64),
 }
 
 pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
@@ -40,6 +42,7 @@ pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
         ("get-64" | "get-512", Metric::Cpu, Secured) => Some(Target::AtMost(1.4)),
         (MEMORY, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
         (MEMORY, Metric::Memory, Eureka) => Some(Target::AtMost(0.2)),
+        (_, Metric::WorstStretch, Etcd | ZooKeeper) => Some(Target::Floor(0.8)),
         (_, Metric::LockTime, _) => Some(Target::Limit(1.1)),
         (_, Metric::NeedlessAnswers, Consul) => Some(Target::Zero),
         _ => None,
@@ -100,15 +103,15 @@ impl Target {
     /// `None` if a figure was not measured.
     pub fn is_met(self, row: &Row) -> Option<bool> {
         let ratio = row.ratio(Subject::QuorateSameClient).or_else(|| row.ratio(Subject::QuorateNative));
+        let own = row.summary(Subject::QuorateSameClient).or_else(|| row.summary(Subject::QuorateNative));
         Some(match self {
             Self::Above => ratio? > 1.0,
             Self::Below => ratio? < 1.0,
             Self::AtLeast(least) => ratio? >= least,
             Self::AtMost(most) => ratio? <= most,
             Self::Zero => row.summary(Subject::QuorateSameClient)? <= 0.0,
-            Self::Limit(most) => {
-                row.summary(Subject::QuorateSameClient).or_else(|| row.summary(Subject::QuorateNative))? <= most
-            }
+            Self::Limit(most) => own? <= most,
+            Self::Floor(least) => own? >= least,
         })
     }
 
@@ -120,6 +123,7 @@ impl Target {
             Self::AtMost(most) => format!("≤ {most}×"),
             Self::Zero => "0".to_owned(),
             Self::Limit(most) => format!("≤ {most}"),
+            Self::Floor(least) => format!("≥ {least}"),
         }
     }
 }
@@ -188,6 +192,10 @@ mod tests {
     fn tails_and_fills_have_goals() {
         assert_eq!(is_met("lock-1", Metric::P99, Some(101.0), 0.0), Some(false));
         assert_eq!(is_met("steady", Metric::WorstRate, Some(101.0), 0.0), Some(true));
+        assert_eq!(
+            [0.79, 0.8].map(|kept| is_met(STEADY, Metric::WorstStretch, Some(kept), 1.0)),
+            [Some(false), Some(true)]
+        );
         assert_eq!(is_met(STEADY_WINDOWS, Metric::Rate, Some(101.0), 0.0), None);
         assert_eq!(is_met(FILL, Metric::FillGrowth, None, 12.1), Some(false));
         assert_eq!(is_met(FILL, Metric::RestartTime, None, 1_900.0), Some(true));

@@ -19,7 +19,7 @@ pub use self::clusters::Server;
 pub use self::summary::MEAN;
 use self::works::{Sample, Side, WORKS, Work};
 use crate::cluster::Paths;
-use crate::failure::Result;
+use crate::failure::{Result, wrong};
 use crate::figures::{Figures, Metric, float};
 use crate::plan::Plan;
 use crate::stage::Subject;
@@ -136,7 +136,11 @@ async fn rounds(sides: &mut [Side<'_>], work: Work, plan: &Plan) -> Result<Vec<V
     let (numbers, mut samples): (Vec<_>, Vec<_>) = (0..sides.len()).map(|number| (number, Vec::new())).unzip();
     for round in 0..plan.rounds {
         for &number in order(&numbers, round) {
-            samples[number].push(sides[number].measure(work, plan.measured).await?);
+            let sample = sides[number].measure(work, plan.measured).await?;
+            if sample.operations == 0 {
+                return wrong(format!("{} has finished no operation in a round", sides[number].client));
+            }
+            samples[number].push(sample);
         }
     }
     for side in sides {
@@ -164,9 +168,7 @@ fn add_rows(interface: Interface, work: &str, sides: &[Side<'_>], samples: &[Vec
 fn add_sample(name: &str, subject: Subject, sample: &Sample, figures: &mut Figures) {
     let operations = float(sample.operations);
     figures.add(name, Metric::Rate, subject, operations / sample.elapsed.as_secs_f64());
-    if sample.operations > 0 {
-        let each = |cpu: Duration| cpu.as_secs_f64() * 1e6 / operations;
-        figures.add(name, Metric::ClientCpu, subject, each(sample.client_cpu));
-        figures.add(name, Metric::Cpu, subject, each(sample.server_cpu));
-    }
+    let each = |cpu: Duration| cpu.as_secs_f64() * 1e6 / operations;
+    figures.add(name, Metric::ClientCpu, subject, each(sample.client_cpu));
+    figures.add(name, Metric::Cpu, subject, each(sample.server_cpu));
 }
