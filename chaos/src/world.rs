@@ -31,7 +31,7 @@ pub struct Plan {
 impl Plan {
     /// The settings of a native client for these members.
     pub(crate) fn connect_to(&self, endpoints: &[String]) -> ClientBuilder {
-        let mut builder = Client::builder().endpoints(endpoints);
+        let mut builder = Client::builder().endpoints(endpoints).stay_at_member();
         if let Some(tls) = &self.tls {
             builder = builder.tls(tls.clone());
         }

@@ -99,6 +99,9 @@ impl Client {
                     }
                     shared.ids.saw_log_index(C::log_index(&answer));
                     shared.saw_cluster(C::cluster_id(&answer));
+                    if call.needs_leader() {
+                        shared.count_call();
+                    }
                     return Ok(answer);
                 }
                 Err(error) => {

@@ -65,6 +65,8 @@ pub(crate) struct Config {
     /// See [`ClientBuilder::spread`].
     pub(crate) spread: Duration,
     pub(crate) batching: bool,
+    /// See [`ClientBuilder::stay_at_member`].
+    pub(crate) seeks_leader: bool,
     pub(crate) shutdown_wait: Duration,
     #[cfg(feature = "serde")]
     pub(crate) identity_file: Option<PathBuf>,
@@ -93,6 +95,7 @@ impl Default for ClientBuilder {
                 keep_alive_timeout: Duration::from_secs(2),
                 spread: Duration::ZERO,
                 batching: true,
+                seeks_leader: true,
                 shutdown_wait: Duration::from_secs(5),
                 #[cfg(feature = "serde")]
                 identity_file: None,
@@ -201,6 +204,14 @@ impl ClientBuilder {
     #[must_use]
     pub fn spread(mut self, within: Duration) -> Self {
         self.config.spread = within;
+        self
+    }
+
+    /// Keeps even a busy client from moving to the leader: for a fleet, and for tests of the followers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stay_at_member(mut self) -> Self {
+        self.config.seeks_leader = false;
         self
     }
 

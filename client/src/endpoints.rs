@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A client stays with one endpoint until it fails, then takes the next one that is not resting. If all are resting,
-//!   it takes the one that is ready first, so there is always an endpoint to try.
+//!   it takes the one that is ready first, so there is always an endpoint to try. A busy client also moves to the leader.
 //! - An endpoint that fails gets a new connection, because its address may lead to several members, as a Service of
 //!   Kubernetes or a name with several addresses does. Calls and streams on the old connection go on.
 
@@ -23,6 +23,8 @@ use crate::error::{Error, Reason, Result};
 use crate::login::{Login, MemberChannel};
 use crate::outage::Outage;
 use crate::transport::{self, Addresses};
+
+mod leader;
 
 /// The port of the native API.
 const DEFAULT_PORT: u16 = 2379;
@@ -180,6 +182,7 @@ fn is_port(text: &str) -> bool {
 pub(crate) struct Endpoints {
     all: Vec<Mutex<Arc<Endpoint>>>,
     choice: Mutex<Choice>,
+    search: Mutex<leader::LeaderSearch>,
     config: Config,
     pub(crate) outage: Outage,
 }
@@ -209,6 +212,7 @@ impl Endpoints {
         Self {
             all: all.into_iter().map(Mutex::new).collect(),
             choice: Mutex::new(choice),
+            search: Mutex::default(),
             config,
             outage: Outage::default(),
         }
@@ -259,11 +263,15 @@ impl Endpoints {
         let cannot_serve =
             matches!(error.reason(), Some(Reason::NoQuorum | Reason::ShuttingDown | Reason::MemberFailed));
         if cannot_serve || now >= endpoint.created + RECONNECT_AGE {
-            let addresses = endpoint.addresses.successor();
-            // The address was accepted before.
-            if let Ok(new) = Endpoint::with_addresses(&endpoint.address, &self.config, &endpoint.runtime, addresses) {
-                *self.all[at].lock() = Arc::new(new);
-            }
+            self.replace(at, endpoint);
+        }
+    }
+
+    /// Gives an endpoint a new connection, which opens at its first request.
+    fn replace(&self, at: usize, old: &Endpoint) {
+        // The address was accepted before.
+        if let Ok(new) = Endpoint::with_addresses(&old.address, &self.config, &old.runtime, old.addresses.successor()) {
+            *self.all[at].lock() = Arc::new(new);
         }
     }
 

@@ -33,6 +33,8 @@ pub(crate) enum Task {
     CopyWriter,
     /// Asks for a quorum after a failure. Owner: the client, until a quorum answers.
     OutageProbe,
+    /// Looks for the endpoint of the leader. Owner: the client.
+    LeaderSearch,
     /// Watches the contender keys of held locks and leaderships. Owner: the client, while it holds some.
     HoldWatch,
     /// Releases a lock, or leaves its queue, after a guard or future was dropped. Ends by itself.

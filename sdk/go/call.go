@@ -41,6 +41,7 @@ func unary(method string, in, out any) request {
 		err := cn.invoke(ctx, method, in, out)
 		if read, ok := in.(interface{ GetRead() *pb.ReadOptions }); err == nil && (!ok || !read.GetRead().GetSerializable()) {
 			cn.client.monitor.sawQuorum()
+			cn.client.pool.countCall()
 		}
 		return err
 	}

@@ -31,8 +31,10 @@ type pool struct {
 	client    *Client
 	endpoints []*endpoint
 
-	mu      sync.Mutex // Also guards the endpoints, and the users of their connections.
-	current int
+	mu        sync.Mutex // Also guards the endpoints, and the users of their connections.
+	current   int
+	calls     int // Those of the present period, for the search for the leader.
+	periodEnd time.Time
 }
 
 func (p *pool) init(c *Client, addresses []string) {
@@ -50,7 +52,10 @@ func (p *pool) hasChoice() bool { return len(p.endpoints) > 1 || p.endpoints[0].
 func (p *pool) take() *conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e := p.endpoints[p.current]
+	return p.takeAt(p.endpoints[p.current])
+}
+
+func (p *pool) takeAt(e *endpoint) *conn {
 	// A request on a connection that broke while idle would have an unknown outcome for no reason.
 	if cn := e.conn; cn != nil && cn.connected.Load() && cn.channel.GetState() != connectivity.Ready {
 		p.retire(cn)
@@ -63,9 +68,14 @@ func (p *pool) take() *conn {
 }
 
 func (p *pool) give(cn *conn, failure *Error) {
+	p.report(cn, failure)
+	p.release(cn)
+}
+
+// release is give without an outcome.
+func (p *pool) release(cn *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.record(cn, failure)
 	if cn.users--; cn.users == 0 && cn.endpoint.conn != cn {
 		cn.kill(nil)
 	}
@@ -75,10 +85,6 @@ func (p *pool) give(cn *conn, failure *Error) {
 func (p *pool) report(cn *conn, failure *Error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.record(cn, failure)
-}
-
-func (p *pool) record(cn *conn, failure *Error) {
 	e := cn.endpoint
 	switch {
 	case e.conn != cn: // A replaced connection says nothing about the present one.
@@ -117,6 +123,12 @@ func (p *pool) retire(cn *conn) {
 	if cn.endpoint.conn = nil; cn.users == 0 {
 		cn.kill(nil)
 	}
+}
+
+func (p *pool) isRetired(cn *conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return cn.endpoint.conn != cn
 }
 
 func (p *pool) inUse(cn *conn) bool {

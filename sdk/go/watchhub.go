@@ -77,7 +77,9 @@ func (h *watchHub) add(sub *subscription) {
 
 func (h *watchHub) attach(sub *subscription) {
 	at := slices.IndexFunc(h.groups, func(g *watchGroup) bool {
-		return len(g.subs) < watchesPerStream && (!sub.wasRefused || g.stream == nil)
+		// A member that the client has left may not have its last writes yet, and would deliver them as changes.
+		isUsable := g.stream == nil || !sub.wasRefused && !h.client.pool.isRetired(g.stream.conn)
+		return len(g.subs) < watchesPerStream && isUsable
 	})
 	if at < 0 {
 		ctx, cancel := context.WithCancel(h.client.closing)

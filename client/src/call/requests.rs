@@ -41,6 +41,11 @@ pub(crate) trait Call: Clone + Send + Sync + 'static {
     /// The effect of sending the request twice.
     fn safety(&self) -> Safety;
 
+    /// Whether the call counts for a move to the leader. Of the reads, only the frequent kinds do.
+    fn needs_leader(&self) -> bool {
+        self.safety() != Safety::Read
+    }
+
     /// Whether this is a write that may take seconds to travel.
     fn is_large(&self) -> bool {
         false
@@ -154,6 +159,16 @@ macro_rules! header {
     };
 }
 
+macro_rules! key_read {
+    () => {
+        header!();
+
+        fn needs_leader(&self) -> bool {
+            !self.read.is_some_and(|read| read.serializable)
+        }
+    };
+}
+
 impl Call for v1::StatusRequest {
     type Answer = v1::StatusResponse;
 
@@ -232,11 +247,11 @@ macro_rules! calls {
 }
 
 calls! {
-    kv.get Get, GetRequest => GetResponse, Read, header;
+    kv.get Get, GetRequest => GetResponse, Read, key_read;
     kv.put Put, PutRequest => PutResponse, Id, point_write;
     kv.delete Delete, DeleteRequest => DeleteResponse, Id, point_write;
-    kv.range Range, RangeRequest => RangeResponse, Read, header;
-    kv.list, ListRequest => ListResponse, Read, header;
+    kv.range Range, RangeRequest => RangeResponse, Read, key_read;
+    kv.list, ListRequest => ListResponse, Read, key_read;
     kv.history, HistoryRequest => HistoryResponse, Read;
     kv.log, LogRequest => LogResponse, Read;
     kv.stat, StatRequest => StatResponse, Read;

@@ -83,6 +83,7 @@ pub static CASES: &[Case] = &[
     case!("refusals", "16, 17, 19, 21, 22", outages::refusals),
     case!("shutdown", "26", shutdown::shutdown),
     case!("failover", "4, 5", endpoints::failover),
+    case!("busy-client", "4", endpoints::busy_client),
     case!("wrong-settings", "3, 4", endpoints::wrong_settings),
     case!("paused-holder", "8, 12", loss::paused_holder),
     case!("old-member", "12", endpoints::old_member),

@@ -19,6 +19,7 @@ import { withoutMessage } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import { Cluster as ClusterService } from "./gen/quorate/v1/cluster_pb.js";
 import type { Header } from "./gen/quorate/v1/common_pb.js";
+import { LeaderSearch } from "./leader-search.js";
 import { Login } from "./login.js";
 import { Reachability } from "./reachability.js";
 import type { ConnectOptions, SealingState, Settings } from "./settings.js";
@@ -129,6 +130,7 @@ export class Cluster {
   readonly #shutdownWaitMs: number;
   readonly #logger: { warn(message: string): unknown; info?(message: string): unknown };
   readonly #onError: (error: Error) => void;
+  readonly #leaderSearch: LeaderSearch;
   readonly #writeIds = new WriteIds();
   readonly #closed = new LightSignal();
   readonly #registrations = new Set<Leaver>();
@@ -149,6 +151,7 @@ export class Cluster {
     const tls = settings.tls && new Tls(settings.tls);
     const context = { tls, login: this.login, writeIds: this.#writeIds, copies: this.copies };
     this.endpoints = new Endpoints(settings.endpoints, context);
+    this.#leaderSearch = new LeaderSearch(this.endpoints);
   }
 
   timeoutOf({ timeoutMs }: RunOptions = {}): number {
@@ -173,7 +176,10 @@ export class Cluster {
       run.ambiguous = plan.effect !== "read";
       try {
         const answer = await connection.unary(method, bytes, token, limitMs, run.signal, plan.effect === "read");
-        if (!options.serializable) this.reachability.sawQuorum();
+        if (!options.serializable) {
+          this.reachability.sawQuorum();
+          this.#leaderSearch.countCall();
+        }
         const { header, logIndex = 0n } = answer as { header?: Header; logIndex?: bigint };
         this.#writeIds.sawLogIndex(header?.clusterId ?? 0n, logIndex);
         return answer;

@@ -63,6 +63,9 @@ export class Connection {
   readonly address: string;
   /** The cluster of the member at its last status. */
   clusterId = 0n;
+  /** The ids of the member and of its leader at its last status. */
+  memberId = 0n;
+  leaderId = 0n;
   /** The address that the member announces to clients. It is empty while the member does not know it. */
   announced = "";
   /** Resolves when the socket is closed. */
@@ -98,6 +101,10 @@ export class Connection {
     return !this.#checked || this.#client.getChannel().getConnectivityState(false) === connectivityState.READY;
   }
 
+  get isRetired(): boolean {
+    return this.#retired;
+  }
+
   get localAddress(): string {
     return this.#transport?.localAddress ?? "";
   }
@@ -116,10 +123,14 @@ export class Connection {
     return this.#checked ? this.#context.login.token() : undefined;
   }
 
+  /** Reads the member's status. Concurrent callers share the request. */
+  check(): Promise<void> {
+    return (this.#status ??= untraced(() => this.#check()).finally(() => (this.#status = undefined)));
+  }
+
   /** Checks the member and logs in, and returns the token. Concurrent callers share both requests. */
   async prepare(needsLogIndex = false): Promise<string> {
-    if (!this.#checked || needsLogIndex)
-      await (this.#status ??= untraced(() => this.#check()).finally(() => (this.#status = undefined)));
+    if (!this.#checked || needsLogIndex) await this.check();
     const { login } = this.#context;
     const logIn = (): Promise<string> =>
       login
@@ -317,6 +328,7 @@ export class Connection {
     }
     this.#checked = true;
     this.announced = status.member?.clientAddress ?? "";
+    [this.memberId, this.leaderId] = [status.header?.memberId ?? 0n, status.leaderId];
     this.clusterId = status.header?.clusterId ?? 0n;
     this.#context.writeIds.sawLogIndex(this.clusterId, status.appliedIndex);
     this.#context.copies?.sawCluster(this.clusterId);

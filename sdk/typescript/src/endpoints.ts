@@ -14,6 +14,8 @@ const REST_MAX_MS = 5000;
 const REPLACE_AGE_MS = 1000;
 /** A refusal replaces a connection of this age. That limits the handshakes while the whole cluster has no quorum. */
 const REPLACE_REFUSED_AGE_MS = 100;
+/** The client does not move by choice to an endpoint that has failed this recently. Its status may pass where calls do not. */
+const DISTRUST_MS = 600_000;
 
 interface Endpoint {
   readonly addresses: Addresses;
@@ -45,6 +47,10 @@ export class Endpoints {
     this.#rotate(Math.floor(Math.random() * addresses.length));
   }
 
+  get count(): number {
+    return this.#all.length;
+  }
+
   /** Whether the client knows of only one member. */
   get isSingle(): boolean {
     return this.#all.length === 1 && !this.#all[0]?.addresses.haveSeveralMembers;
@@ -58,6 +64,23 @@ export class Endpoints {
   pick(): Connection {
     const [endpoint] = this.#all;
     if (this.#closed || !endpoint) throw closed();
+    return this.#connectionTo(endpoint);
+  }
+
+  /** Moves from `home` to the first other endpoint that `isWanted` accepts, unless a failure moves the client meanwhile. */
+  async moveToFirst(home: Connection, isWanted: (candidate: Connection) => Promise<boolean>): Promise<void> {
+    const isHome = (): boolean => !this.#closed && this.#all[0]?.connection === home;
+    for (const endpoint of this.#all.slice(1)) {
+      if (!isHome() || (endpoint.restsUntil > 0 && performance.now() < endpoint.restsUntil + DISTRUST_MS)) continue;
+      const candidate = this.#connectionTo(endpoint);
+      const moves = await isWanted(candidate);
+      if (!isHome()) return;
+      if (moves) this.#rotate(this.#all.indexOf(endpoint));
+      (moves ? home : candidate).retire();
+    }
+  }
+
+  #connectionTo(endpoint: Endpoint): Connection {
     if (endpoint.connection?.isUsable) return endpoint.connection;
     endpoint.connection?.retire();
     const connection = (endpoint.connection = new Connection(endpoint.addresses, this.#context));

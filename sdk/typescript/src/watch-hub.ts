@@ -238,8 +238,9 @@ export class WatchHub {
   }
 
   add(subscription: Subscription): Lane {
+    // A member that the client has left may not have its last writes yet, and would deliver them as changes.
     const lane: Lane =
-      [...this.#lanes].find((each) => each.ids.size < WATCHES_MAX) ??
+      [...this.#lanes].find((each) => each.ids.size < WATCHES_MAX && !each.stream.connection?.isRetired) ??
       new Lane(this.#cluster, () => this.#lanes.delete(lane));
     this.#lanes.add(lane);
     lane.add(subscription);

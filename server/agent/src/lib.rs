@@ -101,7 +101,7 @@ struct AgentSignals {
 impl Agent {
     /// The settings of a client that is one of thousands.
     pub fn tune(builder: ClientBuilder, lease_ttl: Duration) -> ClientBuilder {
-        builder.probe(PING_INTERVAL, PING_TIMEOUT).spread(AgentPauses { lease_ttl }.spread())
+        builder.probe(PING_INTERVAL, PING_TIMEOUT).spread(AgentPauses { lease_ttl }.spread()).stay_at_member()
     }
 
     /// Reads the files, and starts the checks. It does not wait for the cluster. `client` has the agent's own credentials.

@@ -1,4 +1,4 @@
-//! The choice of a member: failover, silence, thin links, members that are too old, and settings that are wrong.
+//! The choice of a member: failover, the move to the leader, silence, thin links, members that are too old, and settings that are wrong.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use quorate_proto::v1::StatusResponse;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::check::{Outcome, ensure, names, same};
+use crate::check::{Outcome, ensure, eventually, names, same};
+use crate::driver::Adapter;
 use crate::proxy::{ALL_PORTS, Message, Verdict};
 use crate::scene::{LONG_CALL_MS, Scene, connect, first_error};
 
@@ -55,6 +56,65 @@ pub async fn failover(scene: &mut Scene) -> Outcome {
     ensure!(port_of_ten_puts().await? != silent, "expected calls to leave the silent member");
     proxy.heal();
     adapter.finish().await
+}
+
+pub async fn busy_client(scene: &mut Scene) -> Outcome {
+    let _cluster = scene.own_members(3, &[]).await?;
+    let (proxy, key, watched) = (&scene.proxy, scene.key("k"), scene.key("watched"));
+    let ports_of_puts = async |adapter: &Adapter, count: usize| -> Outcome<BTreeSet<usize>> {
+        proxy.take_requests();
+        for _ in 0..count {
+            adapter.call("put", json!({"key": key, "value": "01"})).await?;
+        }
+        Ok(proxy.requests(Message::is_write).iter().map(|put| put.port).collect())
+    };
+    let leader = leaders_port(scene).await?;
+    let (adapter, home) = loop {
+        let adapter = scene.connect().await?;
+        match ports_of_puts(&adapter, 1).await?.pop_first().filter(|port| *port != leader) {
+            Some(home) => break (adapter, home),
+            None => adapter.finish().await?,
+        }
+    };
+    let third = ALL_PORTS.into_iter().filter(|port| ![home, leader].contains(port)).collect::<Vec<_>>();
+    let watch = adapter.open("watch", json!({"key": watched, "scope": "key"})).await?;
+    let guard = adapter.open("lock", json!({"name": scene.key("lock")})).await?;
+    ensure!(ports_of_puts(&adapter, 80).await? == [home].into(), "expected 80 calls to leave the client at its member");
+
+    eventually("a busy client calls the leader", async || Ok(ports_of_puts(&adapter, 20).await? == [leader].into()))
+        .await?;
+    eventually("the search leaves no connection", async || Ok(proxy.connections(&third) == 0)).await?;
+    let revision = scene.put(&watched, "after the move").await?;
+    adapter.next_event(watch, json!({"revision": revision.get().to_string()})).await?;
+    ensure!(proxy.requests(|it| it.is("Watch/Watch") && it.port == leader).is_empty(), "expected the watch to stay");
+    // The follower may not have the client's last write yet, and would deliver it to a new watch.
+    adapter.open("watch", json!({"key": key, "scope": "key"})).await?;
+    proxy.request_of("Watch/Watch", &[home]).await?;
+
+    // This leader answers requests for its status, but no write.
+    proxy.inject(move |it| if it.port == leader && it.is_write() { Verdict::Break } else { Verdict::Pass });
+    ports_of_puts(&adapter, 1).await?;
+    proxy.ensure_injected()?;
+    let failures = proxy.injected();
+    eventually("a busy client looks for the leader again", async || {
+        ports_of_puts(&adapter, 20).await?;
+        Ok(!proxy.requests(|it| it.is("Admin/Status")).is_empty())
+    })
+    .await?;
+    ports_of_puts(&adapter, 200).await?;
+    ensure!(proxy.injected() == failures, "expected the client not to return to a leader that has failed");
+    adapter.call("put", json!({"key": key, "value": "01", "guard": guard})).await?;
+    adapter.finish().await
+}
+
+async fn leaders_port(scene: &Scene) -> Outcome<usize> {
+    for (port, address) in scene.proxy.addresses.iter().enumerate() {
+        let status = quorate::Client::connect([address]).await?.status().await?;
+        if status.leader.is_some() && status.leader == status.header.member {
+            return Ok(port);
+        }
+    }
+    Err("expected a leader".to_owned().into())
 }
 
 /// A released member would ignore a fence.

@@ -23,6 +23,7 @@ from quorate._endpoints import Endpoints, backoff
 from quorate._errors import Closed, EndpointUnusable, Failure, Happened, InvalidArgument, Kind, QuorateError, WriteId
 from quorate._fork import gate
 from quorate._io import ASYNC, Io, entropy, log, post
+from quorate._leader import LeaderSearch
 from quorate._login import Login
 from quorate._runtime import Runtime
 from quorate._settings import Settings
@@ -108,6 +109,7 @@ class Caller:
         self.ids = WriteIds()
         self.runtime = Runtime()
         self.contact = Contact(self.runtime, self._probe)
+        self.leader_search = LeaderSearch(self.runtime, self.endpoints, self._check_again)
         self.copies = Copies(settings)
         # The cluster that has answered last, or 0.
         self.cluster_id = 0
@@ -166,11 +168,15 @@ class Caller:
             raise Failure(str(error), Kind.GIVE_UP, temporary=False, raises=Closed)
         job.result()
 
+    async def _check_again(self, connection: Connection) -> None:
+        await self._share(ASYNC, connection, "status", self._check_member, SILENCE_S)
+
     async def _check_member(self, connection: Connection) -> None:
         if (name := self.endpoints.name_of(connection)) and not connection.has_channel:
             status = await name.dial(self.runtime, connection, self._greet)
         else:
             status = await self._greet(connection)
+        connection.member_id, connection.leader_id = status.header.member_id, status.leader_id
         connection.cluster_id = status.header.cluster_id
         self.cluster_id = status.header.cluster_id or self.cluster_id
         self.ids.saw(status.applied_index, sent=-1)
@@ -354,6 +360,8 @@ class Call(Generic[M]):
             caller.endpoints.give_back(connection)
         is_local = self._method is STATUS or getattr(getattr(self._request, "read", None), "serializable", False)
         caller.succeeded(connection, quorum=not is_local)
+        if not is_local:
+            caller.leader_search.count_call()
         if wire_id is not None and (log_index := getattr(response, "log_index", 0)):
             caller.ids.saw(log_index, wire_id.seen_log_index)
         return response

@@ -80,6 +80,8 @@ class Connection:
         self._trials: list[Connection] = []
         # Known once the member has said that it is new enough.
         self.cluster_id: int | None = None
+        # From the member's last status.
+        self.member_id = self.leader_id = 0
         # The requests that concurrent callers share, by name.
         self.jobs: dict[str, Job[None]] = {}
         # The calls and streams that use the connection. A retired one is closed after the last of them.

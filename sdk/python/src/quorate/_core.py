@@ -47,13 +47,20 @@ class Core:
         self.caller = Caller(settings)
         self.runtime = self.caller.runtime
         self.keeper = Keeper(self.caller)
-        self.watches = Watches(self.caller)
-        self.claims = Claims(self.keeper, self.watches)
+        self._watches = Watches(self.caller)
+        self.claims = Claims(self.keeper, self._watches)
         # The jobs whose key for the last run was refused. A program may use a new name for each job.
         self.warned_jobs: collections.deque[str] = collections.deque(maxlen=_WARNED_JOBS_MAX)
         # The scopes that wait in `close`, and so cannot end before it.
         self._closers: set[Scope] = set()
         self._has_begun_to_close = False
+
+    @property
+    def watches(self) -> Watches:
+        """The stream for new watches. A member that the client has left may not have its last writes yet."""
+        if (stream := self._watches.stream) and stream.connection.retired:
+            self._watches = Watches(self.caller)
+        return self._watches
 
     async def load(self, make: Callable[[Core], L]) -> L:
         resource = make(self)

@@ -18,6 +18,8 @@ from quorate._settings import Settings
 # A broken endpoint rests up to twice this time. The limit doubles with each further failure.
 _REST_S = 0.1
 _REST_MAX_S = 5.0
+# The client does not move by choice to an endpoint that has failed this recently. Its status may pass where calls do not.
+_DISTRUST_S = 600.0
 
 
 def backoff(failures: int, longest: float) -> float:
@@ -39,6 +41,7 @@ class Endpoints:
     def __init__(self, settings: Settings) -> None:
         self._tls = settings.tls
         self._all = {each: _Endpoint(each, Name(each) if is_name(each) else None) for each in settings.endpoints}
+        self.addresses = tuple(self._all)
         self._order = list(self._all.values())
         entropy.shuffle(self._order)
         self._open: set[Connection] = set()
@@ -71,16 +74,40 @@ class Endpoints:
                 endpoint = min(self._order, key=lambda each: max(each.rests_until, now))
                 at = self._order.index(endpoint)
                 self._order = self._order[at:] + self._order[:at]
-            connection = endpoint.connection
-            if connection and connection.has_dropped():
-                connection.retired = True
-                if not connection.users:
-                    connection.close()
-            if not connection or connection.closed or connection.retired:
-                connection = endpoint.connection = Connection(endpoint.address, self._tls)
-                self._open = {connection, *(each for each in self._open if not each.closed)}
-            connection.users += 1
-            return connection
+            return self._take_at(endpoint)
+
+    def _take_at(self, endpoint: _Endpoint) -> Connection:
+        connection = endpoint.connection
+        if connection and connection.has_dropped():
+            connection.retired = True
+            if not connection.users:
+                connection.close()
+        if not connection or connection.closed or connection.retired:
+            connection = endpoint.connection = Connection(endpoint.address, self._tls)
+            self._open = {connection, *(each for each in self._open if not each.closed)}
+        connection.users += 1
+        return connection
+
+    def take_candidate(self, home: Connection, address: str) -> Connection | None:
+        """Returns None if the client has left `home`, or must not move to this endpoint."""
+        endpoint = self._all[address]
+        with self._lock:
+            if self._closed or self._order[0].connection is not home or endpoint is self._order[0]:
+                return None
+            if endpoint.rests_until and time.monotonic() < endpoint.rests_until + _DISTRUST_S:
+                return None
+            return self._take_at(endpoint)
+
+    def settle(self, home: Connection, candidate: Connection, *, is_leader: bool) -> None:
+        """Retires one of two taken connections, unless a failure has moved the client meanwhile."""
+        endpoint = self._all[candidate.address]
+        with self._lock:
+            if self._order[0].connection is not home or endpoint.connection is not candidate:
+                return
+            if is_leader:
+                self._order = [endpoint, *(each for each in self._order if each is not endpoint)]
+            left = home if is_leader else candidate
+            left.retired, self._all[left.address].connection = True, None
 
     def give_back(self, connection: Connection) -> None:
         with self._lock:

@@ -249,6 +249,7 @@ final class Call<Q, A> {
         core.endpoints.succeeded(connection);
         if (!(answer instanceof StatusResponse)) {
             core.reach.sawQuorum();
+            core.leaderSearch.countCall();
         }
         if (id != null) {
             core.writeIds.sawAnswer(id, logIndex.applyAsLong(answer));

@@ -45,6 +45,11 @@ final class Connection {
     /** When bytes of a transfer last arrived, by the clock of the transport. */
     volatile long transferAtMs = Loop.NEVER_MS;
 
+    /** The ids of the member and of its leader at its last status. */
+    volatile long memberId;
+
+    volatile long leaderId;
+
     /** The endpoint as configured, which may be a name with several addresses. */
     final String address;
 
@@ -154,9 +159,14 @@ final class Connection {
      */
     CompletableFuture<String> prepare(boolean needsStatus) {
         if (!verified || needsStatus) {
-            return Core.shared(status, this::askStatus).thenCompose(answered -> token());
+            return check().thenCompose(answered -> token());
         }
         return token();
+    }
+
+    /** Reads the member's status. Concurrent callers share the request. */
+    CompletableFuture<Void> check() {
+        return Core.shared(status, this::askStatus);
     }
 
     private CompletableFuture<String> token() {
@@ -188,6 +198,8 @@ final class Connection {
             throw Failure.unusable(Reason.UNIMPLEMENTED, text.formatted(address, answer.getVersion()), null)
                     .thrown();
         }
+        memberId = answer.getHeader().getMemberId();
+        leaderId = answer.getLeaderId();
         clusterId = answer.getHeader().getClusterId();
         if (clusterId != 0) {
             core.clusterId = clusterId;
@@ -345,6 +357,10 @@ final class Connection {
             }
         }
         channel.shutdown();
+    }
+
+    synchronized boolean isRetired() {
+        return retired;
     }
 
     boolean isTerminated() {

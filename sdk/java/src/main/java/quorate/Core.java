@@ -61,6 +61,7 @@ final class Core {
     final Watches watches;
     final Sentinels sentinels;
     final Reach reach;
+    final LeaderSearch leaderSearch = new LeaderSearch(this);
     final Scopes scopes = new Scopes();
     final Shutdown shutdown;
     final AtomicBoolean warnedOfCopies = new AtomicBoolean();

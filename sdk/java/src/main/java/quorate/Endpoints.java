@@ -19,6 +19,9 @@ final class Endpoints {
     /** A timeout replaces only a connection of this age. Otherwise short timeouts could prevent every handshake. */
     private static final long REPLACE_AGE_MS = 2000;
 
+    /** The client does not move by choice to an endpoint that has failed this recently. Its status may pass where calls do not. */
+    private static final long DISTRUST_MS = 600_000;
+
     private static final class Endpoint {
         final Addresses addresses;
         Connection connection;
@@ -70,6 +73,33 @@ final class Endpoints {
                 .findAny()
                 .map(this::connectionOf)
                 .orElseGet(this::pick);
+    }
+
+    /** Null if the client has left {@code home}, or must not move to this endpoint. */
+    synchronized Connection candidate(Connection home, String address) {
+        if (afterClose != null || !home.equals(all.get(current).connection) || home.address.equals(address)) {
+            return null;
+        }
+        return all.stream()
+                .filter(each -> each.addresses.endpoint.equals(address))
+                .filter(each -> each.failures == 0 || each.readyAtMs + DISTRUST_MS < Loop.nowMs())
+                .findAny()
+                .map(this::connectionOf)
+                .orElse(null);
+    }
+
+    /** Keeps one of the two connections, unless a failure has moved the client meanwhile. */
+    void settle(Connection home, Connection candidate, boolean isLeader) {
+        Connection left = isLeader ? home : candidate;
+        synchronized (this) {
+            Endpoint found = endpointOf(candidate);
+            if (found == null || !home.equals(all.get(current).connection)) {
+                return;
+            }
+            endpointOf(left).connection = null;
+            current = isLeader ? all.indexOf(found) : current;
+        }
+        left.retire();
     }
 
     private Connection connectionOf(Endpoint endpoint) {

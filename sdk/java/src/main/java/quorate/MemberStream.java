@@ -103,6 +103,10 @@ abstract class MemberStream<Q, A extends MessageLite> {
         return current != null && current.call != null;
     }
 
+    final boolean isRetired() {
+        return current != null && current.connection.isRetired();
+    }
+
     /** Whether a request would leave without waiting in a queue. */
     final boolean isWritable() {
         return isOpen() && current.call.isReady();

@@ -61,8 +61,14 @@ final class Watches {
     }
 
     Entry add(WatchCreate create, Sink sink) {
+        List<Stream> spent = streams.stream()
+                .filter(each -> each.entries.isEmpty() && each.isRetired())
+                .toList();
+        spent.forEach(Stream::stop);
+        streams.removeAll(spent);
+        // A member that the client has left may not have its last writes yet, and would deliver them as changes.
         Stream stream = streams.stream()
-                .filter(each -> each.entries.size() < PER_STREAM)
+                .filter(each -> each.entries.size() < PER_STREAM && !each.isRetired())
                 .findFirst()
                 .orElse(null);
         if (stream == null) {
