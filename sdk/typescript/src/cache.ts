@@ -4,8 +4,9 @@ import { fromBinary } from "@bufbuild/protobuf";
 
 import { bigintOf, bytesOf } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
-import { type Connection, encode } from "./connection.js";
+import type { Connection } from "./connection.js";
 import type { Copy } from "./copies.js";
+import { encode } from "./encoding.js";
 import { closed, type QuorateError } from "./errors.js";
 import { Fault, timedOut } from "./fault.js";
 import { type Event, Event_Kind, WatchCreate_Scope as Scope, WatchResponseSchema } from "./gen/quorate/v1/watch_pb.js";

@@ -11,8 +11,9 @@ import { debuglog } from "node:util";
 import type { DescMessage, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 
 import { millisecondsOf } from "./arguments.js";
-import { type Connection, encode, type Method } from "./connection.js";
+import type { Connection, Method } from "./connection.js";
 import { Copies } from "./copies.js";
+import { encode } from "./encoding.js";
 import { Endpoints } from "./endpoints.js";
 import { closed, type Happened, isError, isOutage, isRefusal, messageOf, QuorateError, type Reason } from "./errors.js";
 import { withoutMessage } from "./errors.js";

@@ -7,13 +7,14 @@
 //   Bytes that arrive are no silence: on a thin link, one message can take longer. A stream with `failsAlone`
 //   ends only itself.
 
-import { create, type DescMessage, fromBinary, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
-import { type DescMethod, toBinary } from "@bufbuild/protobuf";
-import { type Client, connectivityState, Metadata, type StatusObject } from "@grpc/grpc-js";
+import type { DescMessage, DescMethod, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
+import { fromBinary } from "@bufbuild/protobuf";
+import { type Client, connectivityState, type StatusObject } from "@grpc/grpc-js";
 
 import type { Addresses } from "./addresses.js";
 import type { Copies } from "./copies.js";
-import { invalid, messageOf, withoutStackFrames } from "./errors.js";
+import { encode, metadataOf, pathOf } from "./encoding.js";
+import { withoutStackFrames } from "./errors.js";
 import { Fault, withoutNotes } from "./fault.js";
 import { Admin, type StatusResponse } from "./gen/quorate/v1/admin_pb.js";
 import { Auth } from "./gen/quorate/v1/auth_pb.js";
@@ -23,7 +24,7 @@ import { authorityOf } from "./settings.js";
 import type { Signal } from "./signal.js";
 import { deferred, ignore, onAbort, pause, PROGRESS_BYTES, TIMER_MAX_MS, Watchdog } from "./time.js";
 import type { Tls } from "./tls.js";
-import { traceparent, untraced } from "./tracing.js";
+import { untraced } from "./tracing.js";
 import { Transport } from "./transport.js";
 import type { WriteIds } from "./write-ids.js";
 
@@ -384,26 +385,4 @@ export class Connection {
     this.#calls.delete(call);
     if (this.#retired) this.retire();
   }
-}
-
-export function encode<I extends DescMessage>(schema: I, message: MessageInitShape<I>): Buffer {
-  try {
-    const bytes = toBinary(schema, create(schema, message));
-    return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
-  } catch (error) {
-    throw invalid(`an argument has the wrong type or size: ${messageOf(error)}`, error);
-  }
-}
-
-function pathOf(method: DescMethod): string {
-  return `/${method.parent.typeName}/${method.name}`;
-}
-
-function metadataOf(token: string | undefined): Metadata {
-  const metadata = new Metadata();
-  if (token) metadata.set("authorization", `Bearer ${token}`);
-  // The instrumentation of grpc-js replaces this header with that of its own span.
-  const parent = traceparent();
-  if (parent) metadata.set("traceparent", parent);
-  return metadata;
 }

@@ -14,7 +14,7 @@ const REST_MAX_MS = 5000;
 const REPLACE_AGE_MS = 1000;
 /** A refusal replaces a connection of this age. That limits the handshakes while the whole cluster has no quorum. */
 const REPLACE_REFUSED_AGE_MS = 100;
-/** The client does not move by choice to an endpoint that has failed this recently. Its status may pass where calls do not. */
+/** The search for the leader avoids an endpoint that has failed this recently. Its status may pass where calls do not. */
 const DISTRUST_MS = 600_000;
 
 interface Endpoint {

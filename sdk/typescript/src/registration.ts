@@ -15,7 +15,8 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 
 import { choiceOf, millisecondsOf, randomId, stringOf } from "./arguments.js";
 import type { Cluster, Refusals } from "./cluster.js";
-import { type Connection, encode } from "./connection.js";
+import type { Connection } from "./connection.js";
+import { encode } from "./encoding.js";
 import { closed, invalid, QuorateError } from "./errors.js";
 import { type Fault, timedOut } from "./fault.js";
 import * as wire from "./gen/quorate/v1/discovery_pb.js";

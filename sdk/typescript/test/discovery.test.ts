@@ -7,7 +7,7 @@ import { promisify } from "node:util";
 import * as grpc from "@grpc/grpc-js";
 import { connect } from "quorate";
 
-import { encode } from "../src/connection.js";
+import { encode } from "../src/encoding.js";
 import { StatusResponseSchema } from "../src/gen/quorate/v1/admin_pb.js";
 import { WatchServiceResponseSchema } from "../src/gen/quorate/v1/discovery_pb.js";
 import { q } from "./shared.js";

@@ -11,7 +11,7 @@ import { fromBinary } from "@bufbuild/protobuf";
 import * as grpc from "@grpc/grpc-js";
 import { connect } from "quorate";
 
-import { encode } from "../src/connection.js";
+import { encode } from "../src/encoding.js";
 import { StatusResponseSchema } from "../src/gen/quorate/v1/admin_pb.js";
 import { PutRequestSchema, PutResponseSchema } from "../src/gen/quorate/v1/kv_pb.js";
 import { deferred, ignore } from "../src/time.js";

@@ -10,7 +10,7 @@ import * as grpc from "@grpc/grpc-js";
 import { connect, type ConnectOptions } from "quorate";
 import { z } from "zod";
 
-import { encode } from "../src/connection.js";
+import { encode } from "../src/encoding.js";
 import { StatusResponseSchema } from "../src/gen/quorate/v1/admin_pb.js";
 import { type ReadRequest, ReadRequestSchema, ReadResponseSchema } from "../src/gen/quorate/v1/config_pb.js";
 import { WatchResponseSchema } from "../src/gen/quorate/v1/watch_pb.js";

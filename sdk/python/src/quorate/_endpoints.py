@@ -18,7 +18,7 @@ from quorate._settings import Settings
 # A broken endpoint rests up to twice this time. The limit doubles with each further failure.
 _REST_S = 0.1
 _REST_MAX_S = 5.0
-# The client does not move by choice to an endpoint that has failed this recently. Its status may pass where calls do not.
+# The search for the leader avoids an endpoint that has failed this recently. Its status may pass where calls do not.
 _DISTRUST_S = 600.0
 
 

@@ -19,7 +19,7 @@ final class Endpoints {
     /** A timeout replaces only a connection of this age. Otherwise short timeouts could prevent every handshake. */
     private static final long REPLACE_AGE_MS = 2000;
 
-    /** The client does not move by choice to an endpoint that has failed this recently. Its status may pass where calls do not. */
+    /** The search for the leader avoids an endpoint that has failed this recently. Its status may pass where calls do not. */
     private static final long DISTRUST_MS = 600_000;
 
     private static final class Endpoint {
