@@ -34,6 +34,8 @@ interface Example {
   readonly service: string;
   /** A request that the example passes on to the test's instance of the service `orders`. */
   readonly relay?: Relay;
+  /** The example awaits its registration, and then prints a line. An earlier outage would fail its start. */
+  readonly announces?: boolean;
 }
 
 async function listen(server: Server): Promise<number> {
@@ -53,7 +55,7 @@ async function keepBusy(port: number): Promise<void> {
   assert.fail("the server has cut off a busy caller");
 }
 
-async function endsInAnOutage(t: TestContext, { file, port, service, relay }: Example): Promise<void> {
+async function endsInAnOutage(t: TestContext, { file, port, service, relay, announces }: Example): Promise<void> {
   await using member = await startMember({ timeoutMs: 60_000 });
   const [q] = await withLog(member);
   const relayed = new Inbox<ServerResponse>();
@@ -69,15 +71,17 @@ async function endsInAnOutage(t: TestContext, { file, port, service, relay }: Ex
   const cluster = { QUORATE_ENDPOINTS: member.endpoint, QUORATE_TIMEOUT: "10s" };
   const postgres = { PGHOST: HOST, PGPORT: String(await listen(database)) };
   const env = { ...cluster, ...postgres, ADDRESS: HOST, PORT: String(port), UPSTREAM: "orders" };
-  const program = spawn(process.execPath, [file], { env, stdio: ["ignore", "ignore", "pipe"] });
+  const program = spawn(process.execPath, [file], { env, stdio: ["ignore", "pipe", "pipe"] });
   t.after(() => program.kill("SIGKILL"));
   let log = "";
   program.stderr.on("data", (text) => (log += String(text)));
   const exited = once(program, "close");
+  const announced = announces ? once(program.stdout, "data") : Promise.resolve();
+  program.stdout.resume();
   const registered = first(await q.cache(`/services/${service}`), (tree) =>
     [...tree].some(({ key }) => key.endsWith(`-${port}`)),
   );
-  await Promise.race([registered, exited.then(() => assert.fail(log))]);
+  await Promise.race([Promise.all([registered, announced]), exited.then(() => assert.fail(log))]);
 
   const busy = keepBusy(port);
   // This caller never completes its request.
@@ -109,7 +113,7 @@ describe("a server with busy and stuck callers ends after SIGTERM in an outage",
   test("the README", async (t) => {
     const port = await freePort();
     const file = await exampleBelow("Health and draining", `serve(q, ${port})`);
-    await endsInAnOutage(t, { file, port, service: "files" });
+    await endsInAnOutage(t, { file, port, service: "files", announces: true });
   });
 
   test("the greeter", async (t) => {
