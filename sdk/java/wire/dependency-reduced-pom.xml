@@ -27,9 +27,6 @@
           <includes>
             <include>quorate/v1/*.proto</include>
           </includes>
-          <excludes>
-            <exclude>quorate/v1/batch.proto</exclude>
-          </excludes>
           <ignoreProjectDependencies>true</ignoreProjectDependencies>
           <binaryMavenPlugins>
             <binaryMavenPlugin>

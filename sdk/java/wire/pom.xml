@@ -71,9 +71,6 @@
           <includes>
             <include>quorate/v1/*.proto</include>
           </includes>
-          <excludes>
-            <exclude>quorate/v1/batch.proto</exclude>
-          </excludes>
           <ignoreProjectDependencies>true</ignoreProjectDependencies>
           <binaryMavenPlugins>
             <binaryMavenPlugin>

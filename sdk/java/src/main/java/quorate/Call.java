@@ -64,7 +64,7 @@ final class Call<Q, A> {
     /** An earlier attempt may have been applied. */
     private boolean inDoubt;
 
-    private volatile Connection.Exchange<A> exchange;
+    private volatile Exchange<A> exchange;
 
     private Call(
             Core core,
@@ -164,7 +164,7 @@ final class Call<Q, A> {
     /** Stops the retries. A request that was already sent may still be applied. */
     void abort(Failure why) {
         end(why);
-        Connection.Exchange<A> running = exchange;
+        Exchange<A> running = exchange;
         if (running != null) {
             running.abandon();
         }
@@ -226,9 +226,7 @@ final class Call<Q, A> {
 
     private void transmit(Connection connection, Q message, String token, long untilMs) {
         long leftMs = Math.max(1, untilMs - core.transport.nowMs());
-        Connection.Exchange<A> sent = writes
-                ? connection.unary(method, message, Connection.headers(token, trace), leftMs)
-                : connection.read(method, message, Connection.headers(token, trace), leftMs);
+        Exchange<A> sent = connection.send(method, message, writes, token, trace, leftMs);
         exchange = sent;
         Core.when(sent, (answer, error) -> {
             if (error == null) {

@@ -260,7 +260,7 @@ final class Claim<Q, A> implements Core.Resource {
     private final class Attempt implements Sentinels.Waiter {
         final Connection connection;
         final long sinceMs = Loop.nowMs();
-        Connection.Exchange<A> exchange;
+        Exchange<A> exchange;
 
         Attempt(Connection connection) {
             this.connection = connection;

@@ -2,10 +2,10 @@ package quorate;
 
 import java.io.IOException;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.LongSupplier;
 import quorate.QuorateException.Happened;
+import quorate.internal.google.protobuf.MessageLite;
 import quorate.internal.grpc.Attributes;
 import quorate.internal.grpc.CallOptions;
 import quorate.internal.grpc.ClientCall;
@@ -62,6 +62,11 @@ final class Connection {
 
     private final Failure broken;
     private final CallOptions defaults;
+    private final Batcher batchedWrites;
+
+    /** Gets have their own stream, because their answers can be large, and would delay those of writes. */
+    private final Batcher batchedGets;
+
     private final AtomicReference<CompletableFuture<Void>> status = new AtomicReference<>();
     private final AtomicReference<CompletableFuture<String>> login = new AtomicReference<>();
 
@@ -107,25 +112,13 @@ final class Connection {
         }
     }
 
-    /** The answer to one request. */
-    static final class Exchange<A> extends CompletableFuture<A> {
-        private final ClientCall<?, A> call;
-        private volatile Future<?> timer;
-
-        private Exchange(ClientCall<?, A> call) {
-            this.call = call;
-        }
-
-        void abandon() {
-            call.cancel("the caller has given up", null);
-        }
-    }
-
     Connection(Core core, Addresses addresses) {
         this.core = core;
         address = addresses.endpoint;
         dialer = new Dialer(core, addresses);
         defaults = CallOptions.DEFAULT.withCallCredentials(dialer.firstTransport);
+        batchedWrites = new Batcher(core.transport, this, false);
+        batchedGets = new Batcher(core.transport, this, true);
         Tls tls = core.settings.tls();
         ManagedChannel built = null;
         Failure failure = null;
@@ -238,12 +231,24 @@ final class Connection {
     }
 
     /** Like {@link #unary}, but the timeout starts again whenever bytes of the answer arrive. */
-    <Q, A> Exchange<A> read(MethodDescriptor<Q, A> method, Q request, Metadata headers, long timeoutMs) {
+    private <Q, A> Exchange<A> read(MethodDescriptor<Q, A> method, Q request, Metadata headers, long timeoutMs) {
         var traffic = new Traffic();
         return timed(method, request, headers, traffic, timeoutMs, () -> traffic.heardAtMs);
     }
 
-    /** A deadline of gRPC would wake the transport's thread once more for each call, and cannot start again. */
+    /** Like {@link #unary} or {@link #read}, but a small request travels in a batch. An item cannot carry a trace. */
+    <Q, A> Exchange<A> send(
+            MethodDescriptor<Q, A> method, Q request, boolean writes, String token, Trace trace, long timeoutMs) {
+        Batcher.Form<Q, A> form = Batcher.formOf(method);
+        if (form != null
+                && trace.traceparent() == null
+                && ((MessageLite) request).getSerializedSize() <= Batcher.ITEM_BYTES_MAX) {
+            return (writes ? batchedWrites : batchedGets).send(form, request, token, timeoutMs);
+        }
+        Metadata headers = headers(token, trace);
+        return writes ? unary(method, request, headers, timeoutMs) : read(method, request, headers, timeoutMs);
+    }
+
     private <Q, A> Exchange<A> timed(
             MethodDescriptor<Q, A> method,
             Q request,
@@ -255,26 +260,17 @@ final class Connection {
             return exchange(method, request, headers, traffic);
         }
         headers.put(TIMEOUT, Math.min(timeoutMs, TIMEOUT_MAX_MS) + "m");
-        Exchange<A> exchange = exchange(method, request, headers, traffic);
-        endIfLate(exchange, restartedAtMs, timeoutMs, timeoutMs);
-        Core.when(exchange, (answer, error) -> exchange.timer.cancel(false));
-        return exchange;
-    }
-
-    private void endIfLate(Exchange<?> exchange, LongSupplier restartedAtMs, long timeoutMs, long afterMs) {
-        exchange.timer = core.transport.after(afterMs, () -> {
-            long leftMs = restartedAtMs.getAsLong() + timeoutMs - core.transport.nowMs();
-            if (leftMs > 0) {
-                endIfLate(exchange, restartedAtMs, timeoutMs, leftMs);
-            } else {
-                exchange.call.cancel("no answer in time", null);
-            }
-        });
+        return exchange(method, request, headers, traffic).within(core.transport, timeoutMs, restartedAtMs);
     }
 
     private <Q, A> Exchange<A> exchange(MethodDescriptor<Q, A> method, Q request, Metadata headers, Traffic traffic) {
         ClientCall<Q, A> call = newCall(method, traffic);
-        var exchange = new Exchange<>(call);
+        var exchange = new Exchange<A>() {
+            @Override
+            void giveUp(String why) {
+                call.cancel(why, null);
+            }
+        };
         call.start(
                 new ClientCall.Listener<>() {
                     private A answer;
@@ -347,6 +343,8 @@ final class Connection {
         synchronized (this) {
             retired = true;
         }
+        batchedWrites.retire();
+        batchedGets.retire();
         shutDownIfUnused();
     }
 

@@ -14,6 +14,7 @@ import quorate.internal.google.protobuf.Any;
 import quorate.internal.google.protobuf.InvalidProtocolBufferException;
 import quorate.internal.grpc.Metadata;
 import quorate.internal.grpc.Status;
+import quorate.internal.v1.BatchError;
 import quorate.internal.v1.ErrorDetail;
 
 /**
@@ -100,6 +101,15 @@ record Failure(
             case UNIMPLEMENTED -> local(Kind.GIVE_UP, Reason.UNIMPLEMENTED, message);
             default -> new Failure(Nature.MEMBER, Kind.RETRY, null, happened, message, 0, status.getCause());
         };
+    }
+
+    /** Converts the refusal of an item in a batch. */
+    static Failure of(BatchError error, String address) {
+        if (error.hasDetail()) {
+            return of(error.getDetail(), error.getMessage());
+        }
+        Status status = Status.fromCodeValue(error.getCode()).withDescription(error.getMessage());
+        return of(status, new Metadata(), address, true);
     }
 
     private static Failure of(ErrorDetail detail, String message) {

@@ -43,13 +43,16 @@ import quorate.v1.StatusResponse;
 
 @Timeout(120)
 class CallTest {
-    private static final class Admin extends AdminGrpc.AdminImplBase {
+    static final class Admin extends AdminGrpc.AdminImplBase {
         @Override
         public void status(StatusRequest request, StreamObserver<StatusResponse> answer) {
             answer.onNext(StatusResponse.newBuilder().setApiLevel(1).build());
             answer.onCompleted();
         }
     }
+
+    /** A value that is too large for a batch. */
+    private static final String ALONE = "v".repeat(Batcher.ITEM_BYTES_MAX);
 
     /** The answers of the member to the next writes. */
     private final Queue<Exception> answers = new ConcurrentLinkedQueue<>();
@@ -124,7 +127,7 @@ class CallTest {
 
     @Test
     void onlyARefusalByTheStoreSettlesEarlierAttempts() {
-        Put put = Put.of("/k", "");
+        Put put = Put.of("/k", ALONE);
         for (var kind :
                 List.of(ErrorDetail.Kind.DISK_SPACE, ErrorDetail.Kind.PERMISSION_DENIED, ErrorDetail.Kind.TOO_LARGE)) {
             assertEquals(Happened.NO, refused(kind, () -> q.put(put)).happened());
@@ -140,7 +143,7 @@ class CallTest {
 
     @Test
     void aWriteTellsTheMemberItsDeadline() throws InterruptedException {
-        var put = q.putAsync(Put.of("/silent", ""));
+        var put = q.putAsync(Put.of("/silent", ALONE));
         assertTrue(deadlines.take().timeRemaining(TimeUnit.SECONDS) < 60);
         put.cancel(false);
     }
