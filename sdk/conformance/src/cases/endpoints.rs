@@ -62,11 +62,11 @@ pub async fn busy_client(scene: &mut Scene) -> Outcome {
     let _cluster = scene.own_members(3, &[]).await?;
     let (proxy, key, watched) = (&scene.proxy, scene.key("k"), scene.key("watched"));
     let ports_of_puts = async |adapter: &Adapter, count: usize| -> Outcome<BTreeSet<usize>> {
-        proxy.take_requests();
+        let earlier = proxy.requests(Message::is_write).len();
         for _ in 0..count {
             adapter.call("put", json!({"key": key, "value": "01"})).await?;
         }
-        Ok(proxy.requests(Message::is_write).iter().map(|put| put.port).collect())
+        Ok(proxy.requests(Message::is_write).iter().skip(earlier).map(|put| put.port).collect())
     };
     let leader = leaders_port(scene).await?;
     let (adapter, home) = loop {
@@ -96,6 +96,7 @@ pub async fn busy_client(scene: &mut Scene) -> Outcome {
     ports_of_puts(&adapter, 1).await?;
     proxy.ensure_injected()?;
     let failures = proxy.injected();
+    proxy.take_requests();
     eventually("a busy client looks for the leader again", async || {
         ports_of_puts(&adapter, 20).await?;
         Ok(!proxy.requests(|it| it.is("Admin/Status")).is_empty())
