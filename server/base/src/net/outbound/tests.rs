@@ -55,6 +55,8 @@ async fn get(url: &str, addresses: &[SocketAddr], tls: Option<ClientConfig>, lim
 async fn run_as_child(test: &str, variables: Vec<(&'static str, String)>) {
     let mut child = Command::new(std::env::current_exe().unwrap());
     child.args(["--exact", &format!("net::outbound::tests::{test}")]).env_clear().envs(variables);
+    // An emulated program finds its libraries by this variable.
+    child.envs(std::env::vars_os().filter(|(name, _)| name == "QEMU_LD_PREFIX"));
     let output = tokio::task::spawn_blocking(move || child.output().unwrap()).await.unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(printed.contains("ok. 1 passed"), "{printed}");
