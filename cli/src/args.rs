@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The help of every verb shows an example. `quorate --help` lists the exit codes.
 
-use clap::{Parser, Subcommand};
+use clap::{Args as _, Parser, Subcommand};
 use quorate_verbs::Global;
 use quorate_verbs::failure::EXIT_CODES;
 
@@ -18,6 +18,14 @@ pub struct Cli {
     pub global: Global,
     #[command(subcommand)]
     pub command: Command,
+}
+
+impl Cli {
+    /// The part of the definition that the frequent verbs need. Building all of it takes longer than a request.
+    pub fn frequent_part() -> clap::Command {
+        let root = Global::augment_args(clap::Command::new("quorate"));
+        root.subcommand_required(true).subcommands(quorate_verbs::frequent_verbs())
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -53,6 +61,20 @@ mod tests {
     #[test]
     fn the_definition_of_the_command_line_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    /// Only the texts and the aliases of the verb itself may differ.
+    #[test]
+    fn a_frequent_verb_has_the_same_definition_in_both_places() {
+        let definition = |root: &clap::Command, name: &str| {
+            let verb = root.find_subcommand(name).unwrap().clone();
+            format!("{:?}", verb.about("").long_about("").after_help("").visible_alias(None).display_order(0))
+        };
+        let (part, whole) = (Cli::frequent_part(), Cli::command());
+        for name in part.get_subcommands().map(clap::Command::get_name) {
+            assert_eq!(definition(&part, name), definition(&whole, name));
+        }
+        assert!(part.get_arguments().eq(whole.get_arguments()));
     }
 
     #[test]

@@ -30,12 +30,17 @@ fn main() -> ExitCode {
 
 /// Frees the parser and its help texts before the verb runs, because an agent would keep them for ever.
 fn parse_arguments() -> Cli {
-    let mut command = help::with_layout(input::with_home_in_files(Cli::command()));
+    let whole = || help::with_layout(input::with_home_in_files(Cli::command()));
     let arguments: Vec<_> = std::env::args_os().collect();
-    let matches = command.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| {
-        exit::with_usage_error(&hints::add_to(error, &mut command, arguments.get(1..).unwrap_or_default()))
-    });
-    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
+    // Each help and each error comes from the whole definition.
+    let matches =
+        input::with_home_in_files(Cli::frequent_part()).try_get_matches_from(&arguments).unwrap_or_else(|_| {
+            let mut command = whole();
+            command.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| {
+                exit::with_usage_error(&hints::add_to(error, &mut command, arguments.get(1..).unwrap_or_default()))
+            })
+        });
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut whole()).exit());
     cli.global.has_timeout_flag = matches.value_source("timeout") == Some(ValueSource::CommandLine);
     if let Some(hint) = hints::for_name(&matches).filter(|_| cli.global.output == output::Format::Table) {
         output::note(&hint);

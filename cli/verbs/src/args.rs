@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The help of every verb shows an example.
 
-use clap::Subcommand;
+use clap::{Args as _, Subcommand};
 
 use crate::commands::history::{diff, export, import, log, revert, versions};
 use crate::commands::jobs::{lock, service, watch};
@@ -155,6 +155,17 @@ pub enum Command {
     /// Delete the history before a revision, to free disk space
     #[command(after_help = compact::EXAMPLES)]
     Compact(compact::CompactArgs),
+}
+
+/// The verbs that scripts call in loops, with the same arguments as in [`Command`].
+pub fn frequent_verbs() -> [clap::Command; 5] {
+    [
+        kv::GetArgs::augment_args(clap::Command::new("get")),
+        kv::PutArgs::augment_args(clap::Command::new("put")),
+        kv::DeleteArgs::augment_args(clap::Command::new("delete")),
+        tree::LsArgs::augment_args(clap::Command::new("ls")),
+        lock::LockArgs::augment_args(clap::Command::new("lock")),
+    ]
 }
 
 /// The command line without the verbs that need the server.

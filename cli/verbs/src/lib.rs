@@ -31,7 +31,7 @@ pub mod stderr;
 mod target;
 mod typed_secrets;
 
-pub use args::Command;
+pub use args::{Command, frequent_verbs};
 pub use commands::run;
 pub use commands::shell::at::records::of_named_clusters as moves_of_named_clusters;
 pub use global::Global;
