@@ -16,6 +16,7 @@ async fn the_audit_log_has_each_event_in_a_short_line_without_secrets() {
     let delete = format!("request_delete_range {{ key: 'z' range_end: 'z{}' }}", r"\001".repeat(900_000));
     let txn = format!("success {{ request_put {{ key: '/hidden' }} }} success {{ {delete} }}");
     secured.ask("etcdserverpb.KV/Txn", &txn).await;
+    secured.ask("quorate.v1.Batch/Execute", "items { tag: 1 put { key: '/batched' } }").await;
     secured.login("root", "wrong").await.unwrap_err();
     let (web, token) = (Web::new(&secured.cluster.places[0].client), secured.api_token("root", 0).await);
     let as_name = web.with_header("authorization", &format!("Basic {}", STANDARD.encode(format!("{token}:"))));
@@ -32,6 +33,7 @@ async fn the_audit_log_has_each_event_in_a_short_line_without_secrets() {
     assert!(log.len() < 10_000 && !log.contains(&token), "{log:.10000}");
     let lines: Vec<Json> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(lines.iter().any(|line| line["keys"][0] == "/hidden" && line["result"] == "ok"), "{log}");
+    assert!(lines.iter().any(|line| line["keys"][0] == "/batched" && line["call"] == "/quorate.v1.Kv/Put"), "{log}");
     for (field, text, user, result) in [
         ("detail", "log in as root", Some("root"), "ok"),
         ("detail", "log in as root", None, "refused"),

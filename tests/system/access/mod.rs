@@ -268,7 +268,10 @@ async fn the_dry_run_lists_every_rpc_whose_right_is_missing() {
                     );
                 }
             }
-            expected.extend(refusal(service, rpc.needs, Who::OtherRole).map(|_| format!("/{method}")));
+            // The item of the batch is listed as `Kv/Put`, which has its own row.
+            if rpc.name != "Execute" {
+                expected.extend(refusal(service, rpc.needs, Who::OtherRole).map(|_| format!("/{method}")));
+            }
             if !matches!(rpc.needs, Needs::Nothing | Needs::Read) {
                 matrix.make_things().await;
             }

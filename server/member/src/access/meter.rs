@@ -248,15 +248,15 @@ impl Meter {
         Arc::new(Meters::default()).link(None, None).meter(None)
     }
 
-    /// A request of the stream that this call has opened.
-    pub fn request(&self) -> Arc<Self> {
-        Self::new(&self.client, self.method.clone(), self.sender.clone(), self.who.clone())
+    /// A request of the stream that this call has opened. Without a method of its own, it has that of the stream.
+    pub fn request(&self, method: Option<&KnownMethod>) -> Arc<Self> {
+        Self::new(&self.client, method.or(self.method.as_ref()).cloned(), self.sender.clone(), self.who.clone())
     }
 
     /// A request with a method of its own, in the session that this call has opened. It is counted and measured. A
     /// refused one leaves no trace.
     pub(crate) fn admit(&self, method: &KnownMethod, bytes: usize) -> Result<Arc<Self>, LimitReached> {
-        let request = Self::new(&self.client, Some(method.clone()), self.sender.clone(), self.who.clone());
+        let request = self.request(Some(method));
         if !request.is_renewal() {
             request.begin_request(bytes)?;
         }

@@ -142,9 +142,9 @@ impl Call {
         Self { who: Principal::Nobody, ..self }
     }
 
-    /// One request inside a stream or a session. It is counted with its `bytes`, and measured as a call of `method`.
+    /// One request inside a stream or a session. It is counted with its `bytes`, and recorded as a call of `method`.
     pub fn request(&self, method: Option<&KnownMethod>, bytes: usize) -> Result<Self, LimitReached> {
-        let meter = self.meter.as_ref().map(|stream| stream.request());
+        let meter = self.meter.as_ref().map(|stream| stream.request(method));
         if let Some(meter) = &meter {
             method.inspect(|method| meter.measure(method, None));
             meter.begin_request(bytes).inspect_err(|reached| meter.limited(reached))?;

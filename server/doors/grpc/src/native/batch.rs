@@ -32,7 +32,7 @@ use crate::requests::limits::{BATCH_ANSWER_BYTES_MAX, BATCH_ITEMS_MAX};
 use crate::requests::streams::next_request;
 use crate::{ReplyStream, call_of};
 
-/// Metrics count an item like the same request outside a batch.
+/// The metrics and the audit log show an item like the same request outside a batch.
 pub struct BatchService(Arc<Methods>);
 
 impl BatchService {
@@ -117,7 +117,7 @@ impl Pipeline {
         if items.len() > BATCH_ITEMS_MAX {
             let later = items.drain(BATCH_ITEMS_MAX..).flat_map(|item| item.encode_length_delimited_to_vec());
             let encoded: Bytes = later.collect();
-            let counted = self.call.meter().map(|stream| stream.request());
+            let counted = self.call.meter().map(|stream| stream.request(None));
             if let Some(Err(reached)) = counted.as_ref().map(|call| call.received(encoded.len())) {
                 return self.fail(Refusal::from(reached).into());
             }

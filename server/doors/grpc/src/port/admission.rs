@@ -149,7 +149,7 @@ impl Rules for ClientRules {
         let buffer = Arc::clone(self.buffer.get_or_init(|| call.buffer()));
         Ok(Some(Box::pin(async move {
             sender.refuse_stranger().await.map_err(|error| crate::refusal(call.path(), error))?;
-            let message = call.request();
+            let message = call.request(None);
             if is_stream && !is_too_large {
                 let counted = wait_for_room(&message, bytes).await.and_then(|()| buffer.grow_to(bytes));
                 counted.map_err(|reached| refusal(&call, reached))?;

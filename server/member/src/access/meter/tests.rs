@@ -109,11 +109,11 @@ async fn bytes_count_until_the_answer_and_each_request_of_a_stream_by_itself() {
     stream.answered();
     stream.received(90).unwrap();
     other.received(20).unwrap();
-    let request = stream.request();
+    let request = stream.request(None);
     request.begin_request(80).unwrap();
-    stream.request().begin_request(1).unwrap_err();
+    stream.request(None).begin_request(1).unwrap_err();
     drop(request);
-    stream.request().begin_request(80).unwrap();
+    stream.request(None).begin_request(80).unwrap();
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ impl OpenWatches {
     /// Counts a new watch, and notes in the audit log what it watches.
     pub fn add(&mut self, watched: impl FnOnce() -> Vec<Span>) -> Result<(), LimitReached> {
         let Some(call) = &self.call else { return Ok(()) };
-        let request = call.request();
+        let request = call.request(None);
         if request.is_audited() {
             let mut reads = request.reads.lock();
             for span in &watched() {
@@ -63,7 +63,7 @@ impl OpenWatches {
     /// Notes that a watch was refused, or has ended, because a right is missing.
     pub fn refused(&self, error: &AccessError) {
         if let Some(call) = &self.call {
-            call.request().refused(&error.to_string());
+            call.request(None).refused(&error.to_string());
             // Such a refusal ends the stream too, which needs no second line.
             call.is_refused.fetch_or(error.asks_for_login(), Ordering::Relaxed);
         }

@@ -61,7 +61,8 @@ impl<E: From<BodyError>> BodyReader<E> {
                     // A stream must not keep the memory of its largest message.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
-                (self.scanner, self.pace, self.counted) = (Scanner::default(), Pace::default(), self.counted.request());
+                (self.scanner, self.pace, self.counted) =
+                    (Scanner::default(), Pace::default(), self.counted.request(None));
                 return Ok(Some(object?));
             }
             if !self.read_more(self.scanner.depth > 0 || self.buffer.len() > SMALL_BYTES).await? {
