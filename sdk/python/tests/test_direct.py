@@ -1,11 +1,16 @@
 """Locks that the plain form takes and releases on the caller's thread."""
 
+import contextlib
+import gc
+import itertools
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import pytest
@@ -14,6 +19,7 @@ import quorate
 from quorate._connection import Connection
 from quorate._direct import Direct
 from quorate._errors import Failure
+from quorate._io import complete
 from quorate.testing import Member
 from support import PATIENCE, eventually, until_contenders
 
@@ -108,6 +114,68 @@ def test_ctrl_c_leaves_no_contender(q: quorate.Client, monkeypatch: pytest.Monke
     with pytest.raises(KeyboardInterrupt):
         q.lock("/t/lock", ttl=LONG_TTL).close()
     until_contenders(q, "/t/lock", 0)
+
+
+def test_ctrl_c_withdraws_a_call_that_grpc_keeps(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    send, kept = Connection.send, []
+
+    async def overtaken(connection: Connection, io: Any, method: Any, *rest: Any) -> Any:
+        if method.name == "Lock/Acquire":
+            kept.append(send(connection, io, method, *rest))
+            raise KeyboardInterrupt
+        answer = await send(connection, io, method, *rest)
+        if method.name == "Lock/Release" and kept:
+            grants.append(complete(kept.pop()))
+        return answer
+
+    grants: list[Any] = []
+    monkeypatch.setattr(Connection, "send", overtaken)
+    with pytest.raises(KeyboardInterrupt):
+        q.lock("/t/lock", ttl=LONG_TTL)
+    eventually(lambda: grants)
+    until_contenders(q, "/t/lock", 0)
+
+
+def interrupt_call(number: int, work: Callable[[], None]) -> str | None:
+    """Raises as a signal handler does, at the start of the library's function with this number. Returns its name."""
+    calls, package, place = itertools.count(), str(Path(quorate.__file__).parent), []
+
+    def profile(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code.co_filename.startswith(package) and next(calls) == number:
+            place.append(f"{Path(frame.f_code.co_filename).name}:{frame.f_code.co_name}")
+            raise KeyboardInterrupt
+
+    sys.setprofile(profile)
+    try:
+        with contextlib.suppress(KeyboardInterrupt):
+            work()
+    finally:
+        sys.setprofile(None)
+    return place[0] if place else None
+
+
+# An interrupt can leave a coroutine that has not begun.
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited", "ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("options", [{}, {"reentrant": True}])
+def test_ctrl_c_in_any_function_leaves_no_hold(q: quorate.Client, member: Member, options: dict[str, Any]) -> None:
+    # No code of the library can catch an error at the very start of these.
+    inherent = {"_guards.py:__enter__", "_guards.py:__exit__"}
+    places: list[str] = []
+
+    def work() -> None:
+        with client.lock(f"/t/{len(places)}", ttl=LONG_TTL, **options):
+            pass
+
+    def held() -> set[str]:
+        return {places[int(kv.key.split("/")[2])] for kv in q.scan("/t/")}
+
+    with quorate.connect(member.endpoint, shutdown_wait=0) as client:
+        work()
+        while place := interrupt_call(len(places), work):
+            places.append(place)
+        assert len(places) > 50
+        eventually(lambda: held() <= inherent)
+    gc.collect()
 
 
 FORK_IN_HANDLER = """

@@ -163,12 +163,21 @@ class Claims:
                 f"the caller already holds {claim.label}, and would wait for itself; "
                 "pass the guard on, or take a lock with reentrant=True each time"
             )
-        with claim.trace.waiting():
-            # The end of a session must cancel the wait, which only the loop can do. Under gevent, no call blocks.
-            if io.blocks and not (claim.owner or claim.session or gate.cooperative):
-                return await self.direct.acquire(claim, wait)
-            opening: Coroutine[Any, Any, Grip] = self._join(claim, wait) if claim.owner else self.acquire(claim, wait)
-            return await self.caller.runtime.open(io, opening)
+        grip: Grip | None = None
+        try:
+            with claim.trace.waiting():
+                # The end of a session must cancel the wait, which only the loop can do. Under gevent, no call blocks.
+                if io.blocks and not (claim.owner or claim.session or gate.cooperative):
+                    grip = await self.direct.acquire(claim, wait)
+                else:
+                    opening: Coroutine[Any, Any, Grip]
+                    opening = self._join(claim, wait) if claim.owner else self.acquire(claim, wait)
+                    grip = await self.caller.runtime.open(io, opening)
+        except BaseException:
+            if grip:
+                self.direct.clean_up(grip.close())
+            raise
+        return grip
 
     async def _join(self, claim: Claim, wait: float | None) -> Share:
         known, identity, began = self._reentrant, claim.identity, Moment()

@@ -10,6 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from collections.abc import Coroutine
@@ -51,17 +52,26 @@ class Direct:
     async def acquire(self, claim: Claim, wait: float | None) -> Hold:
         """Blocks the caller's thread. The claim must have a lease of its own."""
         waiting, errand = Waiting(self._claims, claim, wait), _Errand(claim, time.monotonic())
+        hold = None
         try:
             await self._ask(waiting, errand)
-            if hold := self._new_hold(waiting):
-                return hold
-            return await self._runtime.open(BLOCKING, self._claims.finish(waiting))
-        except BaseException:
-            if waiting.may_exist and not waiting.is_on_loop:
-                self.clean_up(claim.withdraw(self._caller))
-            raise
-        finally:
+            hold = self._new_hold(waiting) or await self._runtime.open(BLOCKING, self._claims.finish(waiting))
             self._end(errand)
+        except BaseException:
+            if hold:
+                self.clean_up(hold.close())
+            elif waiting.may_exist and not waiting.is_on_loop:
+                self.clean_up(self._withdraw(claim))
+            self._end(errand)
+            raise
+        return hold
+
+    async def _withdraw(self, claim: Claim) -> None:
+        """After an interrupt, gRPC may keep a call that it has just started. A withdrawal can overtake that call."""
+        await claim.withdraw(self._caller)
+        if not claim.released:
+            await asyncio.sleep(PAUSE_MAX_S)
+            await claim.withdraw(self._caller)
 
     async def _ask(self, waiting: Waiting, errand: _Errand) -> None:
         """Makes the first attempt, unless the connection first needs a check or a login."""
@@ -116,13 +126,13 @@ class Direct:
                 self._new_holds.remove(hold)
                 self._runtime.resources.pop(hold)
             await hold.close_blocking()
+            self._end(errand)
         except BaseException:
             # The release goes on if the caller is interrupted.
             if errand in self._errands:
                 self.clean_up(hold.claim.withdraw(self._caller))
-            raise
-        finally:
             self._end(errand)
+            raise
         return True
 
     def clean_up(self, coroutine: Coroutine[Any, Any, None]) -> None:

@@ -97,7 +97,10 @@ class Runtime:
     def submit(self, coroutine: Coroutine[Any, Any, T], group: set[asyncio.Task[Any]] | None = None) -> Job[T]:
         """Starts a task from any thread. Without a group, it is a background task."""
         job: Job[T] = Job()
+        self._submit(job, coroutine, group)
+        return job
 
+    def _submit(self, job: Job[T], coroutine: Coroutine[Any, Any, T], group: set[asyncio.Task[Any]] | None) -> None:
         def start() -> None:
             job.task = self._start(coroutine, self._background if group is None else group)
             job.task.add_done_callback(job.take_outcome)
@@ -111,7 +114,6 @@ class Runtime:
             else:
                 # A hold's timers would keep the caller's context, and through it perhaps the previous hold.
                 self.loop.call_soon_threadsafe(start, context=contextvars.Context())
-        return job
 
     def post(self, function: Callable[..., object], *arguments: object) -> None:
         """Calls a function on the loop, from any thread, without the caller's context."""
@@ -125,7 +127,7 @@ class Runtime:
 
     async def open(self, io: Io, coroutine: Coroutine[Any, Any, R]) -> R:
         """Runs a coroutine that opens a resource. If the caller is interrupted, the resource does not stay open."""
-        job = self.submit(coroutine, self.calls)
+        job: Job[R] = Job()
 
         def abandon() -> None:
             if job.task:
@@ -137,11 +139,12 @@ class Runtime:
                 self.clean_up(task.result().close())
 
         try:
+            self._submit(job, coroutine, self.calls)
             await job.wait(io, None)
+            return job.result()
         except BaseException:
             post(self.loop, abandon)
             raise
-        return job.result()
 
     async def off_loop(self, function: Callable[[], T]) -> T:
         """Runs the user's code or a slow function on another thread, so that renewals go on."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -42,9 +43,9 @@ class Scope:
         self.owner: object = current_owner()
         # The tasks of the works for which the owner waits.
         self.awaits: list[object] = []
+        self.leave_span = hold.claim.trace.enter()
         _ENTERED.set(tuple(map(weakref.ref, [*_entered(), self])))
         hold.claims.scopes.add(self)
-        self.leave_span = hold.claim.trace.enter()
 
     def end(self) -> None:
         self.owner = None
@@ -77,8 +78,10 @@ class Blocks(Generic[T]):
     def current(self) -> T | None:
         return block[1] if self._open and (block := self._own()) else None
 
-    def leave(self) -> T:
+    def leave(self, end: Callable[[T], None] = lambda _: None) -> T:
+        """Removes the caller's block, after `end` has returned."""
         # A framework may leave a block on another thread than the one that has entered it.
         block = self._own() or self._open[0]
+        end(block[1])
         self._open.remove(block)
         return block[1]

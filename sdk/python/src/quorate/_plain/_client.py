@@ -256,7 +256,7 @@ class Client(Jobs, Closing):
         def take() -> Coroutine[Any, Any, Grip]:
             return self._take(request, ttl, lease, wait, (owner or current_owner()) if reentrant else None)
 
-        return Guard(run(take()), take)
+        return Guard._open(take)
 
     def campaign(
         self,
@@ -273,7 +273,7 @@ class Client(Jobs, Closing):
         """
         request = election_pb2.CampaignRequest(name=to_bytes(name, "name"), value=to_bytes(value, "value"))
         take = functools.partial(self._take, request, ttl, lease, wait, None)
-        return Leadership(run(take()), take)
+        return Leadership._open(take)
 
     def _session(self, lease: Lease | None) -> KeptLease | None:
         if lease is not None and not (isinstance(lease, Lease) and lease._resource.runtime is self._core().runtime):

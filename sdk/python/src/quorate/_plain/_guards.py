@@ -1,8 +1,13 @@
 # Generated from aio/_guards.py by `make generate`. DO NOT EDIT!
-"""The handles of leases, locks and leaderships."""
+"""The handles of leases, locks and leaderships.
+
+In the plain form, a signal handler such as that of Ctrl-C can raise in any function. So each step from the grant to the
+`with` block, and from the block to the release, gives the hold up after any error.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from collections.abc import Callable, Coroutine
 from types import TracebackType
@@ -21,6 +26,7 @@ from ._mode import IO, run
 from ._writer import Writer
 
 L = TypeVar("L", bound=Losable)
+G = TypeVar("G", bound="Guard")
 
 
 class Held(Handle[L]):
@@ -78,21 +84,47 @@ class Guard(Held[Grip], Writer):
         block = self._blocks.current()
         return block[0] if block else self._opened
 
-    def _enter(self) -> Guard:
-        grip = self._opened
-        if next(self._entries) or grip.closed or grip.inherited:
-            if not self._again:
-                raise InvalidArgument("the guard of a job cannot begin a block; the job releases it")
-            grip = run(self._again())
-        self._blocks.enter((grip, Scope(grip.hold)))
-        if loss := grip.loss():
-            self.__exit__(type(loss), loss, None)
-            raise loss
-        return self if grip is self._opened else type(self)(grip, self._again)._entered()
+    @classmethod
+    def _open(cls: type[G], take: Callable[[], Coroutine[Any, Any, Grip]]) -> G:
+        grip = run(take())
+        try:
+            return cls(grip, take)
+        except BaseException:
+            Guard(grip)._give_up()
+            raise
 
-    def _entered(self) -> Guard:
+    def _give_up(self) -> None:
+        with contextlib.suppress(LockLost):
+            self.close()
+
+    def __enter__(self: G) -> G:
+        grip = None if next(self._entries) else self._opened
+        try:
+            if grip is None or grip.closed or grip.inherited:
+                if not self._again:
+                    raise InvalidArgument("the guard of a job cannot begin a block; the job releases it")
+                grip = run(self._again())
+            self._blocks.enter((grip, Scope(grip.hold)))
+            if loss := grip.loss():
+                raise loss
+            return self if grip is self._opened else type(self)(grip, self._again)._entered()
+        except BaseException:
+            if (block := self._blocks.current()) and block[0] is grip:
+                self._leave()
+            if grip and not grip.closed:
+                Guard(grip)._give_up()
+            raise
+
+    def _entered(self: G) -> G:
         next(self._entries)
         return self
+
+    def _leave(self) -> Grip:
+        """Ends the caller's block, and returns its hold. After an interrupt, the block is still there."""
+        # `ExitStack.push` leaves a block that it has not entered.
+        if not self._blocks:
+            return self._opened
+        return self._blocks.leave(lambda block: block[1].end())[0]
 
     @property
     def token(self) -> int:
@@ -135,17 +167,19 @@ class Guard(Held[Grip], Writer):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        grip = self._opened
-        # `ExitStack.push` leaves a block that it has not entered.
-        if self._blocks:
-            grip, scope = self._blocks.leave()
-            scope.end()
+        grip = None
         try:
+            grip = self._leave()
             Guard(grip).close()
         except LockLost:
             # The loss must not hide the block's own error, such as an `OutcomeUnknown` or a cancellation.
             if error is None:
                 raise
+        except BaseException:
+            # A task is cancelled only while it waits, and then the release has begun.
+            if IO.blocks:
+                Guard(grip or self._leave())._give_up()
+            raise
 
 
 class Leadership(Guard):

@@ -43,6 +43,7 @@ T = TypeVar("T")
 R = TypeVar("R", bound=Resource)
 M = TypeVar("M", bound=Mirror)
 H = TypeVar("H", bound="Closing")
+N = TypeVar("N", bound="Handle[Any]")
 
 
 class Closing(ABC):
@@ -51,11 +52,8 @@ class Closing(ABC):
     @abstractmethod
     def close(self) -> None: ...
 
-    def _enter(self) -> Closing:
-        return self
-
     def __enter__(self: H) -> H:
-        return cast("H", self._enter())
+        return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -71,7 +69,7 @@ class Handle(Closing, Generic[R]):
     def _resource(self) -> R:
         return self._opened
 
-    def _enter(self) -> Closing:
+    def __enter__(self: N) -> N:
         if self._resource.closed:
             self._resource.require_open()
         return self

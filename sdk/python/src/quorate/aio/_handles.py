@@ -42,6 +42,7 @@ T = TypeVar("T")
 R = TypeVar("R", bound=Resource)
 M = TypeVar("M", bound=Mirror)
 H = TypeVar("H", bound="Closing")
+N = TypeVar("N", bound="Handle[Any]")
 
 
 class Closing(ABC):
@@ -50,11 +51,8 @@ class Closing(ABC):
     @abstractmethod
     async def close(self) -> None: ...
 
-    async def _enter(self) -> Closing:
-        return self
-
     async def __aenter__(self: H) -> H:
-        return cast("H", await self._enter())
+        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -70,7 +68,7 @@ class Handle(Closing, Generic[R]):
     def _resource(self) -> R:
         return self._opened
 
-    async def _enter(self) -> Closing:
+    async def __aenter__(self: N) -> N:
         if self._resource.closed:
             self._resource.require_open()
         return self
