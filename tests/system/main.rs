@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod memory;
+mod merges;
 mod migration;
 mod program;
 mod sequences;

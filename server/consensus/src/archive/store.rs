@@ -11,9 +11,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use quorate_base::net::open_files;
-use rocksdb::{DB, Options, ReadOptions};
+use rocksdb::{DB, ReadOptions};
 
 use super::{ArchiveError, Contents, io_error, unpack};
+use crate::store::merges;
 
 /// The check asks its caller after this many bytes, which take about a second, whether it should go on.
 const STEP_BYTES: usize = 32 << 20;
@@ -34,7 +35,7 @@ pub fn verify_with_store(input: impl Read) -> Result<Contents, ArchiveError> {
 
 /// Reads the whole store in `directory`. It blocks its thread, and fails when `goes_on` returns false.
 pub fn check_store(directory: &Path, mut goes_on: impl FnMut() -> bool) -> Result<(), ArchiveError> {
-    let mut options = Options::default();
+    let mut options = merges::default_options();
     options.set_max_open_files(open_files::share(128, 8));
     options.set_max_sequential_skip_in_iterations(u64::MAX);
     let store = DB::open_for_read_only(&options, directory, false).map_err(failure)?;

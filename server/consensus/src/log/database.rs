@@ -13,10 +13,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_base::net::open_files;
-use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, Options, ReadOptions};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, ReadOptions};
 
 use crate::log::codec;
 use crate::log::disk::{LogLoad, damaged, purged_error};
+use crate::store::merges;
 use crate::types::{Entry, LogId};
 
 const NOTES: &str = "notes";
@@ -35,7 +36,7 @@ pub(super) struct LogDatabase {
 impl LogDatabase {
     /// Call [`Self::check_layout`] before the first read.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let mut options = Options::default();
+        let mut options = merges::default_options();
         options.set_max_open_files(open_files::share(256, 16));
         let db = DB::open_cf_for_read_only(&options, path, [DEFAULT_COLUMN_FAMILY_NAME, NOTES], false);
         Ok(Self { db: db.map_err(|error| explain(path, &error))? })
@@ -47,7 +48,7 @@ impl LogDatabase {
 
     /// Removes the files of a closed database, and no others.
     pub fn remove(path: &Path) -> io::Result<()> {
-        DB::destroy(&Options::default(), path).map_err(io::Error::other)
+        DB::destroy(&merges::default_options(), path).map_err(io::Error::other)
     }
 
     /// Counts all changes.

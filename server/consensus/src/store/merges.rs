@@ -4,9 +4,12 @@
 //! Invariants:
 //! - A database merges nothing until it is told how much space a merge may take.
 //! - While it may not merge, tables pile up and reads get slower. Writes go on, and are never delayed for this.
+//! - On Linux, a merge gives way to the member's other threads, but still gets a share of a busy processor.
+
+use std::thread;
 
 use parking_lot::Mutex;
-use rocksdb::{DB, Error, LiveFile, Options};
+use rocksdb::{DB, Env, Error, LiveFile, Options};
 
 /// `RocksDB` adds tables to a merge of lower levels up to this size. A single table with all below it may be larger.
 const MERGE_BYTES_MAX: u64 = 512 << 20;
@@ -16,6 +19,9 @@ const SLACK_BYTES: u64 = 64 << 20;
 const NEVER: i32 = 1 << 20;
 /// Turns a limit off.
 const NONE: usize = 0;
+/// A thread that is this much nicer gets a tenth of a core beside a busy one. `RocksDB`'s own low priority gets only a
+/// seventieth, so a busy neighbour could let tables pile up.
+const NICER_BY: i32 = 10;
 
 /// Whether a database merges its tables. `None`: unknown, because the last change failed.
 pub struct MergeControl(Mutex<Option<bool>>);
@@ -47,6 +53,24 @@ impl MergeControl {
         }
         Ok(())
     }
+}
+
+/// The default options. Each use of a database begins with these, because they start the one thread that merges in
+/// this process. Even to read or to delete a database, `RocksDB` would start that thread with the usual priority.
+pub(crate) fn default_options() -> Options {
+    // A new thread inherits the priority of its parent, and a thread cannot get its earlier priority back.
+    let parent = || {
+        if rustix::process::nice(NICER_BY).is_ok()
+            && let Ok(mut env) = Env::new()
+        {
+            env.set_background_threads(1);
+        }
+    };
+    // Elsewhere, the priority belongs to the whole process.
+    if cfg!(target_os = "linux") {
+        thread::scope(|scope| drop(scope.spawn(parent)));
+    }
+    Options::default()
 }
 
 /// An upper limit of the bytes that a merge may need.

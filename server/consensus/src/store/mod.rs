@@ -1,7 +1,7 @@
 //! The applied state on disk: its database, its read cache, its snapshots, its free space, and the removal of old history.
 
 pub mod disk_space;
-mod merges;
+pub(crate) mod merges;
 pub(crate) mod purger;
 pub mod read_cache;
 pub(crate) mod reclaim;

@@ -25,7 +25,7 @@ use rocksdb::{
     WriteOptions,
 };
 
-use crate::store::merges::MergeControl;
+use crate::store::merges::{self, MergeControl};
 use crate::store::rewrites::{self, Slice};
 
 /// The format of the tables. It is pinned, so that a newer `RocksDB` writes nothing that the previous
@@ -208,10 +208,10 @@ fn options(cache: &Cache) -> Result<(Options, MergeControl), rocksdb::Error> {
 
     // Each new table would reserve the size of the largest, 140 MB, even if it stays small. A nearly full disk has no
     // such room. A batch is sorted, so the place of a key is searched from the last key with the same first byte.
-    let mut options = Options::default()
+    let mut options = merges::default_options()
         .get_options_from_string("allow_fallocate=false;memtable_insert_with_hint_prefix_extractor=fixed:1")?;
     options.set_block_based_table_factory(&table);
-    let merges = MergeControl::set_up(&mut options);
+    let control = MergeControl::set_up(&mut options);
     // A write searches its position in the table in memory, and most steps miss the processor's cache if the table is
     // larger. So tables are small, and are flushed together. A filter tells which of them has a key.
     options.set_write_buffer_size(BUFFER_BYTES);
@@ -245,7 +245,7 @@ fn options(cache: &Cache) -> Result<(Options, MergeControl), rocksdb::Error> {
         DBCompressionType::Lz4,
         DBCompressionType::Lz4,
     ]);
-    Ok((options, merges))
+    Ok((options, control))
 }
 
 fn read_options(fill_cache: bool) -> ReadOptions {

@@ -1,6 +1,6 @@
 //! A log that an earlier release has begun in a database: its content after a kill, after damage, and after further writes.
 
-use rocksdb::{WaitForCompactOptions, WriteBatch};
+use rocksdb::{Options, WaitForCompactOptions, WriteBatch};
 
 use super::*;
 use crate::log::disk::{LogDisk as _, LogOp, MemberLog};
