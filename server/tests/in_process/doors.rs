@@ -341,8 +341,7 @@ async fn each_door_refuses_limits_audits_and_measures() {
 
         audited(&file, method, "ok", "/services/open").await;
         audited(&file, method, "refused", "/services/closed").await;
-        let limited = if matches!(api, Api::ZooKeeper) { "/zookeeper/session" } else { method };
-        audited(&file, limited, "refused", "connection-limits: requests").await;
+        audited(&file, method, "refused", "connection-limits: requests").await;
         for code in ["OK", "PermissionDenied", "ResourceExhausted"] {
             measured(&server, method, code).await;
         }

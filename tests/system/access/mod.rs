@@ -257,10 +257,15 @@ async fn the_dry_run_lists_every_rpc_whose_right_is_missing() {
         for rpc in rpcs.iter().filter(|rpc| !SWITCHES.contains(&rpc.name)) {
             matrix.secured.ask("quorate.v1.Auth/Disable", "").await;
             let (method, request) = (format!("{service}/{}", rpc.name), matrix.things.fill_in(rpc.request));
-            for who in [Who::OtherRole, Who::RightRole] {
+            // The item of the batch is listed as `Kv/Put`. It needs another caller to get a row of its own.
+            let (lacking, listed_as) = match rpc.name {
+                "Execute" => (Who::Reader, "quorate.v1.Kv/Put"),
+                _ => (Who::OtherRole, method.as_str()),
+            };
+            for who in [lacking, Who::RightRole] {
                 let answer = matrix.secured.wire.call(&method, &request, matrix.token(who, rpc.needs)).await;
                 // The second call may find that the first one has used up its things.
-                if who == Who::OtherRole {
+                if who == lacking {
                     assert_eq!(
                         answer.as_ref().map_or_else(Status::code, |_| Code::Ok),
                         rpc.ends,
@@ -268,10 +273,7 @@ async fn the_dry_run_lists_every_rpc_whose_right_is_missing() {
                     );
                 }
             }
-            // The item of the batch is listed as `Kv/Put`, which has its own row.
-            if rpc.name != "Execute" {
-                expected.extend(refusal(service, rpc.needs, Who::OtherRole).map(|_| format!("/{method}")));
-            }
+            expected.extend(refusal(service, rpc.needs, lacking).map(|_| format!("/{listed_as}")));
             if !matches!(rpc.needs, Needs::Nothing | Needs::Read) {
                 matrix.make_things().await;
             }

@@ -248,7 +248,7 @@ impl Meter {
         Arc::new(Meters::default()).link(None, None).meter(None)
     }
 
-    /// A request of the stream that this call has opened. Without a method of its own, it has that of the stream.
+    /// A request of the stream that this call has opened. With `None`, the request has the stream's method.
     pub fn request(&self, method: Option<&KnownMethod>) -> Arc<Self> {
         Self::new(&self.client, method.or(self.method.as_ref()).cloned(), self.sender.clone(), self.who.clone())
     }
