@@ -342,7 +342,8 @@ impl Clone for CachedRange {
 impl StoreAnswer {
     /// Makes cacheable ranges of the answer to a query for the newest versions.
     pub(crate) fn in_answer(head: Head, query: &RangeQuery, done: &RangeDone) -> Vec<Self> {
-        let is_whole = !query.keys_only && !query.count_only && query.refine == Refine::default();
+        let has_all_values = !query.keys_only || done.kvs.is_empty();
+        let is_whole = has_all_values && !query.count_only && query.refine == Refine::default();
         if !is_whole || matches!(query.span, Span::Key(_)) || query.descending || done.kvs.len() >= KEYS_MAX {
             return Vec::new();
         }

@@ -100,3 +100,13 @@ fn a_large_answer_is_not_cached() {
     learn(&mut read_cache, "a", "b", &["a1"]);
     assert!(read_cache.bytes() > 0);
 }
+
+/// Each new lock asks whether a key begins with another spelling of its name.
+#[test]
+fn an_answer_without_values_is_cached_only_if_it_is_empty() {
+    let (_, read_cache) = read_cache(usize::MAX);
+    let span = Span::Range { start: "a".into(), end: Some("b".into()) };
+    let query = RangeQuery { limit: Some(1), keys_only: true, ..RangeQuery::all(span) };
+    let cached = |kvs| StoreAnswer::in_answer(read_cache.head, &query, &RangeDone { kvs, ..RangeDone::default() });
+    assert_eq!([cached(Vec::new()).len(), cached(vec![kv("a1")]).len()], [1, 0]);
+}

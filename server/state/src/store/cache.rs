@@ -4,7 +4,7 @@
 //! removes it. Most reads of the machine have one of three reasons, and the cache answers each:
 //! - An overwrite needs the stored record of the key. `records` has it, and readers share that part.
 //! - A lock needs to know whether its queue is empty, where many contender keys were deleted. `empty_ranges` has ranges
-//!   of the store without any key.
+//!   of the store without any key. A new lease begins with such a range, so its end finds its keys without a cursor.
 //! - A grant of a lease checks that its id does not exist. `lease_ids` has all ids.
 //!
 //! The cache changes in three places: [`StoreCache::note`] sees every write, [`StoreCache::learn`] sees what cursors
@@ -68,19 +68,38 @@ impl StoreCache {
     /// Notes a batch that is about to be written.
     pub(crate) fn note(&mut self, batch: &WriteBatch) {
         self.records.note(batch);
+        // A lease that the store lacks has no keys there. This batch may attach the first ones.
+        for lease in batch.single_writes().filter_map(|(key, value)| value.and(lease_id(key))) {
+            if self.lease_ids.as_ref().is_some_and(|ids| !ids.contains(&lease)) {
+                let attached = KeyRange::prefix(&keys::attached(lease, b""));
+                self.add_range(&attached.start, &attached.end);
+            }
+        }
         for (key, value) in batch.single_writes() {
             if has_ranges(key) {
                 if value.is_some() { self.split_range(key) } else { self.add_range(key, &Key::after(key)) }
             }
-            if let (Some(lease), Some(ids)) = (lease_id(key), &mut self.lease_ids) {
-                if value.is_some() {
-                    ids.insert(lease)
-                } else {
-                    ids.remove(&lease)
-                };
+            if let Some(lease) = lease_id(key) {
+                if value.is_some() { self.add_lease(lease) } else { self.forget_lease(lease) }
             }
         }
         self.lease_ids.take_if(|ids| ids.len() > LEASE_IDS_MAX);
+    }
+
+    fn add_lease(&mut self, lease: LeaseId) {
+        if let Some(ids) = &mut self.lease_ids {
+            ids.insert(lease);
+        }
+    }
+
+    /// The ranges of ended leases would push out those of the locks.
+    fn forget_lease(&mut self, lease: LeaseId) {
+        if let Some(ids) = &mut self.lease_ids {
+            ids.remove(&lease);
+        }
+        if let Some(start) = self.range_around(&keys::attached(lease, b"")).map(|(start, _)| start.clone()) {
+            self.empty_ranges.remove(&start);
+        }
     }
 
     /// Notes that a cursor searched from `start` up to `end`, and found this entry first, or none.

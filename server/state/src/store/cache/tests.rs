@@ -9,6 +9,8 @@ use crate::store::{MemoryStore, Store};
 const BYTES_MAX: usize = 256;
 const SMALL_CACHE_BYTES: usize = 32 << 10;
 
+type Writes = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
 struct Cached {
     store: MemoryStore,
     cache: RefCell<StoreCache>,
@@ -85,7 +87,24 @@ fn any_key() -> impl Strategy<Value = Vec<u8>> {
     ];
     let lease = (1i64..4).prop_map(|id| keys::lease(LeaseId::new(id).unwrap()));
     let key = (prop::sample::select(b"abcdh".to_vec()), rest).prop_map(|(table, rest)| [vec![table], rest].concat());
-    prop_oneof![4 => key, 1 => lease]
+    let attached = (1i64..4, prop::collection::vec(0u8..3, 0..2))
+        .prop_map(|(id, key)| keys::attached(LeaseId::new(id).unwrap(), &key));
+    prop_oneof![4 => key, 1 => lease, 1 => attached]
+}
+
+/// Adds to the writes what the machine would: a lease that has keys stays, or is granted.
+fn with_leases(store: &MemoryStore, writes: Writes) -> Writes {
+    let mut writes: BTreeMap<_, _> = writes.into_iter().collect();
+    let mut attached = BTreeMap::new();
+    let keep = |key: &[u8], _: &[u8]| Ok(attached.insert(key.to_vec(), true).is_none());
+    visit_prefix(store, &[table::ATTACHED], &[table::ATTACHED], keep).unwrap();
+    attached.extend(writes.iter().map(|(key, value)| (key.clone(), value.is_some())));
+    for (key, exists) in attached {
+        if let (table::ATTACHED, true, Ok(lease)) = (key[0], exists, keys::split_lease(&key)) {
+            writes.insert(keys::lease(lease), Some(Vec::new()));
+        }
+    }
+    writes.into_iter().collect()
 }
 
 fn any_value() -> impl Strategy<Value = Option<Vec<u8>>> {
@@ -109,7 +128,7 @@ proptest! {
     ) {
         let cached = Cached::new();
         for (writes, moves, bounds) in rounds {
-            cached.write(writes);
+            cached.write(with_leases(&cached.store, writes));
             let read = cached.read();
             let range = bounds.map_or_else(|| KeyRange::prefix(b""), |(start, end)| KeyRange::new(start, end));
             let without = walk(cached.store.cursor(range.clone(), true), &moves);
@@ -156,6 +175,22 @@ fn one_range_is_left_where_keys_come_and_go() {
         assert_eq!(first(), Some(key.clone()));
         cached.write([(key, None)]);
         assert!(cached.ranges() <= 2, "{:?}", cached.cache.borrow().empty_ranges);
+    }
+}
+
+/// The store behind the cache is empty, so the keys that are found come from the cache.
+#[test]
+fn a_new_lease_knows_its_keys_and_leaves_no_range() {
+    let (store, cached) = (MemoryStore::new(), Cached::new());
+    for id in (1..100).map(|n| LeaseId::new(n * 7919).unwrap()) {
+        let attached = [b"x", b"y"].map(|key| keys::attached(id, key));
+        let all = || attached.iter().cloned().chain([keys::lease(id)]);
+        cached.write(all().map(|key| (key, Some(Vec::new()))));
+        let read = CachedStore { store: &store, cache: &cached.cache };
+        let found = crate::leases::keys_of(&read, id, None, usize::MAX).unwrap();
+        assert_eq!(found.iter().map(Key::as_bytes).collect::<Vec<_>>(), [b"x", b"y"]);
+        cached.write(all().map(|key| (key, None)));
+        assert_eq!(cached.ranges(), 0);
     }
 }
 
