@@ -1,6 +1,7 @@
 """Locks that the plain form takes and releases on the caller's thread."""
 
 import contextlib
+import contextvars
 import gc
 import itertools
 import signal
@@ -148,7 +149,8 @@ def interrupt_call(number: int, work: Callable[[], None]) -> str | None:
     sys.setprofile(profile)
     try:
         with contextlib.suppress(KeyboardInterrupt):
-            work()
+            # The blocks that stay open in a context would add calls to each later run.
+            contextvars.Context().run(work)
     finally:
         sys.setprofile(None)
     return place[0] if place else None
@@ -173,6 +175,7 @@ def test_ctrl_c_in_any_function_leaves_no_hold(q: quorate.Client, member: Member
         work()
         while place := interrupt_call(len(places), work):
             places.append(place)
+            assert len(places) < 2000
         assert len(places) > 50
         eventually(lambda: held() <= inherent)
     gc.collect()
